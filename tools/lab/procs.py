@@ -102,10 +102,9 @@ class Process:
 
 
 def run(argv: Sequence[str], timeout: float = 120, env: Optional[Dict[str, str]] = None) -> "subprocess.CompletedProcess[str]":
-    """A program that ends by itself, whatever its exit status."""
+    """A program that ends by itself, whatever its exit status. It gets no `preexec_fn`, for which Python would copy this process."""
     try:
-        return subprocess.run(list(argv), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout, env=env,
-                              preexec_fn=_die_with_parent)
+        return subprocess.run(list(argv), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout, env=env)
     except subprocess.TimeoutExpired as e:
         raise Failed(f"{' '.join(argv)}: timed out after {timeout} s") from e
 
