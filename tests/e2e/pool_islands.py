@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness import Asked, Fleet, ask, body_of, error_of, in_order, main, write
 from harness.paths import BUILD
+from harness.publishing import Weights
 
 TOKENS = 9
 
@@ -212,13 +213,34 @@ class Story(Fleet):
         assert "1 of 1" in waiting.reply().json()["message"]
 
 
+def a_first_download_is_given_its_time():
+    """It takes about 25 s, and an island that showed no progress would be stuck after 15."""
+    with Fleet(policies=["p"]) as f:
+        island, states = f.add_gated("c-1"), set()
+        f.add_pool(wait="1s")
+        f.trainer.set("limits", rate="160K")
+        f.start_trainer()
+        f.publish(Weights({"w": ("U8", (4 << 20,))}).step(1).save(f.root / "v0"))
+        f.join(island)
+
+        def has_arrived():
+            reply = ask(f.port, b'{"jobs": [{"island": "c-1", "state": "running"}]}', path="/demand?cluster=c&max=1")
+            states.update(row["state"] for row in (reply.json()["fleet"] if reply.status == 200 else ()))
+            return (island.state / "checkpoints/p/CURRENT").exists()
+
+        f.wait("the island has the anchor", 120, has_arrived, every=0.2)
+        assert states == {"starting"}, states
+
+
 def test():
-    with Story() as s:
+    with ThreadPoolExecutor(1) as executor, Story() as s:
+        download = executor.submit(a_first_download_is_given_its_time)
         in_order(s.bad_reports_are_refused, s.a_restarted_engine_gets_no_work_before_it_has_caught_up,
                  s.wait_counts_the_islands_that_an_update_counts, s.an_island_that_never_serves_is_named_and_replaced,
                  s.an_island_is_stopped_only_when_that_loses_no_request, s.a_stream_waits_for_the_successor_of_the_last_island,
                  s.a_hold_is_placed_again_on_a_new_island, s.a_probe_starts_no_island_but_wait_does,
                  s.the_only_island_is_replaced_when_its_disk_is_full)
+        download.result()
 
 
 main(test)
