@@ -412,6 +412,15 @@ def damaged_copies() -> None:
                 check("damaged" in str(error), f"the cause is not named: {error}")
             run.warm_up()
             check(run.step().to_host < run.served_bytes / 8, f"the GPU has not resumed: {run.p.counts}")
+        # The damage to DOWN is found with its changes, and that to UP only by the encoder. One failure replaces both.
+        run.p.cache_bytes = CACHE_BYTES
+        run.warm_up()
+        for name in DOWN, UP:
+            expect("the damaged copies", damage(load(run.served)[name].array.tobytes()[:64]), 1)
+        w = changed(run.w, DOWN, (0, 0), 7)
+        with refused("damaged"):
+            run.put(w)
+        run.put(w)
 
 
 def no_memory() -> None:

@@ -466,7 +466,10 @@ int gw_share_claim(struct gw_share *s, const struct gw_checkpoint *checkpoint, s
 		if (!err)
 			err = gw_batch_flush(w);
 	}
-	return check_copies(s, why) ? GW_EDIGEST : err;
+	if (!check_copies(s, NULL))
+		return err;
+	/* The next attempt would otherwise fail too, if a copy that only the encoder checks is damaged as well. */
+	return gw_share_verify(s, why);
 }
 
 int gw_copy_correct(struct gw_share *s, struct gw_copy *c, const uint8_t *old)
