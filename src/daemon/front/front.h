@@ -61,6 +61,7 @@ struct gw_front_client {
 	enum gw_gate_stage stage;
 	struct gw_gate_bytes in, out;
 	uint64_t deadline_ns;
+	uint64_t queued_ns; /* when it began to wait for memory */
 
 	/* The request: */
 	enum gw_route route;

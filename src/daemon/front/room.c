@@ -52,6 +52,7 @@ void gw_front_room_ask(struct gw_front_client *c)
 		return;
 	}
 	c->stage = GW_GATE_QUEUED;
+	c->queued_ns = gw_loop_now_ns(f->loop);
 	c->deadline_ns = GW_GATE_NEVER;
 	while (overtaken && has_priority(overtaken))
 		overtaken = TAILQ_NEXT(overtaken, in_queue);

@@ -92,19 +92,18 @@ static enum gw_awaited add_calls(struct gw_island_pool *pool)
 /* The routing has not seen these requests, whose bodies are unread. */
 static void add_unread_requests(struct gw_island_pool *pool, uint64_t now_ns)
 {
-	uint64_t *since_ns = &pool->waits.lacks_memory_since_ns;
+	struct gw_pool_waiter w = {.is = {.kind = GW_WAITER_REQUESTS,
+					  .awaited = GW_AWAITS_MEMORY,
+					  .count = 1,
+					  .version = GW_WAIT_NO_VERSION}};
 
-	if (!pool->front.queue_n) {
-		*since_ns = 0;
-		return;
+	for (int is_evaluation = 0; is_evaluation <= 1; is_evaluation++) {
+		for (const struct gw_front_client *c = TAILQ_FIRST(&pool->front.queues[is_evaluation]); c;
+		     c = TAILQ_NEXT(c, in_queue)) {
+			w.is.waited_ns = now_ns - c->queued_ns;
+			gw_waiters_add(&pool->waits.waiters, &w);
+		}
 	}
-	if (!*since_ns)
-		*since_ns = now_ns;
-	gw_waiters_add(&pool->waits.waiters, &(struct gw_pool_waiter){.is = {.kind = GW_WAITER_REQUESTS,
-									     .awaited = GW_AWAITS_MEMORY,
-									     .count = (uint32_t)pool->front.queue_n,
-									     .waited_ns = now_ns - *since_ns,
-									     .version = GW_WAIT_NO_VERSION}});
 }
 
 /* The caller has the lock. */

@@ -19,7 +19,6 @@ struct gw_pool_command {
 
 struct gw_pool_waits {
 	struct gw_waiters waiters;
-	uint64_t lacks_memory_since_ns; /* or 0 */
 	const char *logged_reason;	/* of the first wait that is not routine, or NULL */
 	enum gw_outlook logged_outlook;
 	bool has_changed; /* A call that waited has ended. */
