@@ -165,6 +165,7 @@ def run_plan(plan, root, arguments):
         if LAST_ENGINE in plan.options:
             waits.stop_last_engine(fleet, trainer, threads)
         threads.wait([threads.start(waits.await_none, fleet, on=fleet.trainer)])
+        remaining = [host for host in owned if host.is_present]
         if SCALER in plan.options:
             watched = len(fleet.evidence.requests)
             threads.wait([threads.start(scaler.go_to_zero_and_back, trainer, clients, on=fleet.trainer)])
@@ -194,7 +195,7 @@ def run_plan(plan, root, arguments):
     judged = failures.check(fleet.evidence)
     recorded = records.check(seen, fleet, trainer.record, clients.exchanges)
     if LOST_VERSION in plan.options:
-        threads.wait([threads.start(lost_versions.start_after_loss, fleet, trainer, clients, on=fleet.trainer)])
+        threads.wait([threads.start(lost_versions.start_after_loss, fleet, trainer, clients, remaining, on=fleet.trainer)])
     fleet.shut_down()
     fleet.check_alive()
     log = fleet.trainer.log.read_text(errors="replace")

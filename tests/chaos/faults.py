@@ -38,7 +38,8 @@ STEP_LIMIT_S = 20  # the engines' own limit for a step
 FULL_START_S = 45  # It allows for the backoff, and for the end of the last engine's workers.
 ENGINE_REQUESTS = 4
 # The clients then fill more than two islands, the demand follows within seconds, and requests wait as long as without a scaler.
-SCALED_POOL = {"engine_requests": ENGINE_REQUESTS, "wait": "3s", "update_timeout": "60s"}
+SCALED_TIMEOUT_S = 60
+SCALED_POOL = {"engine_requests": ENGINE_REQUESTS, "wait": "3s", "update_timeout": f"{SCALED_TIMEOUT_S}s"}
 UNREACHABLE = 3  # an exit code of `godwit`
 PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
 """Whatever has not happened after this time is taken for a stall."""
@@ -461,6 +462,7 @@ class PlannedFleet(Fleet):
             self.tools.call("project", str(base), "--to", to, "-o", str(self.base_of(to)))
         self.limits = {"stall": f"{STALL_S}s"} | ({"tunnel_memory": "1M"} if SMALL_BUDGETS in self.options else {})
         self._start_trainer(LOST_VERSION in self.options or any(event.what == POWER_FAILURE for event in plan.schedule))
+        self.all_can_go_back = True
         self.islands = [ServingHost(self, host, self._disk_bytes(host, plan.schedule)) for host in plan.hosts]
 
     def host(self, name):
@@ -479,6 +481,7 @@ class PlannedFleet(Fleet):
                               or (event.what, event.target) == ("full disk", "trainer") for event in schedule)
         starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and not may_need_anchor
         models = 20 if "small disk" not in host.options else 0.6 if starts_from_base and "reloads" not in host.options else 2.5
+        self.all_can_go_back &= models > 2  # An engine reloads for that, from a copy of the model.
         models += BACKGROUND in self.options  # for the patches of a burst
         models += BF16_BASE in host.options and models < 2  # With room for an anchor, the converted copy has to give way.
         return int(models * sum(file.stat().st_size for file in self.base_of(host.precision).iterdir()))

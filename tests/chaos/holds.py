@@ -94,7 +94,7 @@ def hold_after_faults(fleet: PlannedFleet, trainer: Trainer, clients: Clients) -
 
     release(fleet)
     run, version = trainer.record.newest
-    if EXPORTS in fleet.options:
+    if EXPORTS in fleet.options and fleet.all_can_go_back:
         trainer.step("pool directory")
         fleet.trainer.call("wait", "--policy", POLICY, "--version", trainer.record.newest[1], "--timeout", 100)
     hold = until("an island is held", lambda: order(fleet, run, version, 10 * PATIENCE_S))

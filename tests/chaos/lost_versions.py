@@ -22,15 +22,16 @@ def lose_next_version(fleet, trainer) -> None:
     fleet.lose_power(0, lambda: True)
 
 
-def start_after_loss(fleet, trainer, clients) -> None:
-    """It runs when all other checks are over. A mirror may restore the version, which the record then lacks."""
+def start_after_loss(fleet, trainer, clients, islands) -> None:
+    """It runs when all other checks are over, and a scaler's may have ended the islands already. A mirror may restore the
+    version, which the record then lacks."""
     def rollout():
         exchange = clients.ask(fleet.trainer, NATIVE[fleet.kind], 1)
         return exchange if exchange and (exchange.run, exchange.reply.stamp()[0]) >= trainer.record.newest else None
 
-    islands = [host for host in fleet.islands if host.is_present and not host.plan.is_rented]
     for host in islands:
-        host.leave()
+        if host.is_present:
+            host.leave()
     lose_next_version(fleet, trainer)
     status = trainer.insist("seed status", lambda _: trainer.statuses())[0]
     print(f"after the power failure, the newest version is {status['version']}: {status['last_error']}")

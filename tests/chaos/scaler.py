@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from harness import Asked, Failed
 from clients import NATIVE, Clients
-from faults import ENGINE_REQUESTS, POOL_PORT, PlannedFleet, ServingHost, until
+from faults import ENGINE_REQUESTS, POOL_PORT, SCALED_TIMEOUT_S, PlannedFleet, ServingHost, until
 from plan import BROKEN_NODE, CLUSTER, HANGING_NODE, LISTED_JOBS, PREEMPTION, TIME_LIMITS
 from trainer import Trainer
 from watch import await_same_fleet
@@ -58,6 +58,7 @@ class Scaler:
         self.fleet, self.threads, self.hosts = fleet, threads, [host for host in fleet.islands if host.plan.is_rented]
         self.is_running, self.starts, self.numbers = True, 0, itertools.count(100)
         self.jobs: list[Job] = []
+        self.hung_at = 0.0  # when a job on the hanging node was last seen while no island was ready
         self.has_time_limits = TIME_LIMITS in fleet.options
         self.demand: dict[str, Any] = {"islands": 0, "ready": [], "held": []}
         # Like Slurm, it takes the first node that is free and not excluded.
@@ -79,6 +80,8 @@ class Scaler:
                     raise Failed(f"the scaler has got {reply}")
                 if reply.status == 200 and reply.whole:
                     self.demand, self.jobs = reply.json(), [job for job in self.jobs if job not in ended]
+                    if not self.demand["ready"] and any(job.node == HANGING_NODE for job in self.jobs):
+                        self.hung_at = time.monotonic()
                     (self.follow_orders if lists_jobs else self.follow_number)()
         for job in self.jobs:
             job.stop()
@@ -161,12 +164,19 @@ class Scaler:
     def has(self, count: int) -> bool:
         return len(self.jobs) == len(self.demand["ready"]) == self.demand["islands"] == count
 
+    def has_hung_since(self, sent: float) -> bool:
+        """The pool lets a start take three times as long as the last, which on a busy machine uses up a request's time."""
+        return time.monotonic() - sent >= SCALED_TIMEOUT_S and self.hung_at > sent
+
     def go_to_zero_and_back(self, trainer: Trainer, clients: Clients) -> None:
         """The other clients have ended. The fleet shrinks to nothing, grows under load, and shrinks while requests run."""
         def keep_asking(number: int, goes_on: Callable[[], bool]) -> None:
             path = (NATIVE[self.fleet.kind], "/v1/chat/completions", "/v1/responses")[number % 3]
             while goes_on():
+                sent = time.monotonic()
                 exchange = clients.ask(self.fleet.trainer, path, 30, is_stream=number % 2 == 0)
+                if not exchange and self.has_hung_since(sent):
+                    continue
                 if not exchange or exchange.run != trainer.record.newest[0]:
                     failed = [request for request in self.fleet.evidence.requests if request.error]
                     raise Failed(f"scaling has cost a request, or given it an old run: {exchange or failed[-1]}")
