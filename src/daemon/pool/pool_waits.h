@@ -19,7 +19,7 @@ struct gw_pool_command {
 
 struct gw_pool_waits {
 	struct gw_waiters waiters;
-	const char *logged_reason;	/* of the first wait that is not routine, or NULL */
+	const char *logged_reason; /* of the first wait that is not routine, or NULL */
 	enum gw_outlook logged_outlook;
 	bool has_changed; /* A call that waited has ended. */
 	/* Under the pool's lock: */
