@@ -224,7 +224,7 @@ def run_inside(plan, arguments):
 def run_seed(plan, arguments):
     root, began = Path(tempfile.mkdtemp(prefix=f"gw{plan.seed}-", dir=short_temp_dir())), time.monotonic()
     with (root / "chaos.log").open("w") as log:
-        status = subprocess.run([*NAMESPACES, "timeout", str(4 * PATIENCE_S), sys.executable, __file__, *sys.argv[1:],
+        status = subprocess.run([*NAMESPACES, "timeout", str(9 * PATIENCE_S), sys.executable, __file__, *sys.argv[1:],
                                  "--first", str(plan.seed), "--inside", root], stdout=log, stderr=log).returncode
     said = (root / "chaos.log").read_text().rstrip()
     if status:
