@@ -615,7 +615,9 @@ class Trainer:
         elif way == "pool directory" or (way == "pool calls" and (rewind or self.random.random() < 0.5)):
             self.call("/update_weights_from_disk", model_path=str(directory), weight_version=str(number), rewind=rewind)
         elif way == "pool calls":
-            self.call("/pull_weights", source_dir=str(self.delta().parent), target_version=number, local_checkpoint_dir="/unused")
+            shutil.rmtree(directory.with_name(f"weight_v{number:06d}"), ignore_errors=True)
+            self.delta(directory.parent)  # In any other directory, it would be that of another job.
+            self.call("/pull_weights", source_dir=str(directory.parent), target_version=number, local_checkpoint_dir="/unused")
         elif way == "watcher" and not rewind:
             self.through_watcher(directory)
         elif way == "deltas" and not rewind:
@@ -634,9 +636,9 @@ class Trainer:
         if no_crash("a remote rank 0", done.returncode):
             raise Refused(done.stderr.strip())
 
-    def delta(self):
+    def delta(self, top=None):
         encoding, checksum = self.random.choice(("xor", "overwrite")), self.random.choice(("xxh3-128", "adler32"))
-        return delta(self.new_directory(), len(self.history) - 1, arrays(self.served), arrays(self.pending), encoding, checksum)
+        return delta(top or self.new_directory(), len(self.history) - 1, arrays(self.served), arrays(self.pending), encoding, checksum)
 
     def seed(self, *words, job=None):
         return self.godwit("seed", *words, job=job)
