@@ -3,6 +3,7 @@
 The daemon answers `already` if a version is put again with the same bits. So each version is put again from the output of
 `godwit project`, which is compared with the reference quantisers elsewhere.
 """
+import itertools
 import multiprocessing
 import os
 import subprocess
@@ -59,9 +60,15 @@ def projected(root, to, seed):
         (source / "config.json").write_text('{"model_type": "qwen3_moe"}')
     if to == UNFUSED and not (reference := root / "unfused").exists():
         reference.mkdir()
-        fused = load_file(projected(root, "fp8-tensor", 0) / "model.safetensors")
-        save_file({name: t * len(name) if "_scale" in name else t for name, t in fused.items()},
-                  reference / "model.safetensors")
+        tensors, weights = load_file(projected(root, "fp8-tensor", 0) / "model.safetensors"), masters(0)
+        for name in [name for name in weights if name.endswith("gate_up_proj")]:
+            for (expert, stacked), (half, kind) in itertools.product(enumerate(weights[name]), enumerate(("gate", "up"))):
+                weights[name.replace("gate_up_proj", f"{expert}.{kind}_proj.weight")] = stacked.chunk(2)[half]
+        for name, weight in weights.items():
+            if (scale := f"{name}_scale") in tensors:
+                tensors[scale] = (weight.abs().max() / 448).reshape(tensors[scale].shape)
+                tensors[name] = (weight / tensors[scale]).clamp(-448, 448).to(torch.float8_e4m3fn)
+        save_file(tensors, reference / "model.safetensors")
     if not out.exists():
         options = ("--like", reference) if to == UNFUSED else ("--to", to)
         subprocess.run([BUILD / "tools/godwit", "project", source, "-o", out, *options], check=True, stdout=subprocess.DEVNULL,
