@@ -92,6 +92,8 @@ def main() -> int:
         for check in check_shape, check_links, check_paths, check_targets:
             faults += [f"{page.relative_to(TOP)} {fault}" for fault in check(page)]
     faults += [f"make help {fault}" for check in (check_paths, check_targets) for fault in check(TOP / "tools/make-help.txt")]
+    faults += [f"line {number} of the changelog has more than 80 columns, which lintian refuses"
+               for number, line in enumerate((TOP / "contrib/debian/changelog").read_text().splitlines(), 1) if len(line) > 80]
     print(*faults, f"{len(faults)} faults in the README and {len(PAGES)} pages", sep="\n")
     return 1 if faults else 0
 
