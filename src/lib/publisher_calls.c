@@ -271,8 +271,10 @@ static void note_absence(struct godwit_publisher *p)
 {
 	if (p->sender.connection.state == GW_CONNECTION_AWAY)
 		(void)snprintf(p->note, sizeof p->note,
-			       "the connection to the daemon at %.160s has ended; waiting until it is back",
-			       p->info.daemon);
+			       "the connection to the daemon at %.160s has ended; waiting until it is back, for at "
+			       "most %llu s",
+			       p->info.daemon,
+			       (unsigned long long)gw_connection_patience_ms(&p->sender.connection) / 1000);
 }
 
 /* It makes at least one step, even with a timeout of 0. */

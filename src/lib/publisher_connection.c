@@ -276,7 +276,7 @@ static int looks_like_restart(int cause)
 	}
 }
 
-static uint64_t patience_ms(const struct gw_connection *c)
+uint64_t gw_connection_patience_ms(const struct gw_connection *c)
 {
 	/* A serving host will not begin to publish, however long the rank waits. */
 	if (c->address->only_serves && !c->was_welcomed)
@@ -296,7 +296,8 @@ static uint64_t patience_ms(const struct gw_connection *c)
 int gw_connection_expects_return(const struct gw_connection *c)
 {
 	assert(c->away_since_ns);
-	return looks_like_restart(c->cause) && gw_clock_mono_ns() - c->away_since_ns < patience_ms(c) * 1000000;
+	return looks_like_restart(c->cause) &&
+	       gw_clock_mono_ns() - c->away_since_ns < gw_connection_patience_ms(c) * 1000000;
 }
 
 static void drop_socket(struct gw_connection *c)

@@ -84,6 +84,8 @@ int gw_connection_check_silence(struct gw_connection *c);
 int gw_connection_note_failure(struct gw_connection *c);
 /* The time without a daemon is counted from now. */
 void gw_connection_renew_patience(struct gw_connection *c);
+/* For how long a daemon may be away. */
+uint64_t gw_connection_patience_ms(const struct gw_connection *c);
 /* Whether the daemon may come back after the failure, and has not been away for too long. */
 int gw_connection_expects_return(const struct gw_connection *c);
 void gw_connection_await_return(struct gw_connection *c);
