@@ -39,7 +39,7 @@ static int cannot_follow(const struct gw_r_host_status *h)
 	case GW_TROUBLE_PRECISION_DROPPED:
 		return 1;
 	default:
-		return gw_record_is_engine_down(h) || gw_record_is_stalled(h);
+		return gw_trouble_is_engine_down(gw_record_trouble(h)) || gw_record_is_stalled(h);
 	}
 }
 
@@ -55,6 +55,8 @@ static enum gw_row_state state_of(const struct gw_r_host_status *h, int64_t head
 		return GW_ROW_DRAINED;
 	if (is_retired(h) && h->prospect == GW_PROSPECT_NO_ENGINE)
 		return GW_ROW_STOPPED;
+	if (gw_record_is_engine_down(h))
+		return GW_ROW_STARTING;
 	if (h->is_held)
 		return GW_ROW_HELD;
 	if (h->trouble == GW_TROUBLE_ENGINE_BUSY)

@@ -65,7 +65,12 @@ int gw_record_answered(const struct gw_r_host_status *r)
 /* A later release may name a trouble that this one does not know. */
 enum gw_trouble gw_record_trouble(const struct gw_r_host_status *h)
 {
-	/* This note has no code of its own in a record. */
+	const bool is_starting = h->trouble == GW_TROUBLE_ENGINE_SILENT &&
+				 !gw_text_order(h->last_error, gw_text_of(GW_ENGINE_STARTING_TEXT));
+
+	/* These notes have no code of their own in a record. */
+	if (is_starting)
+		return GW_TROUBLE_NO_ENGINE;
 	if (h->trouble == GW_TROUBLE_RELOADS && h->notice.n)
 		return GW_TROUBLE_ENGINE_FALLBACK;
 	if (h->trouble)
@@ -116,7 +121,7 @@ int64_t gw_record_lag(const struct gw_r_host_status *h, int64_t head)
 
 int gw_record_is_engine_down(const struct gw_r_host_status *h)
 {
-	return gw_trouble_is_engine_down(gw_record_trouble(h));
+	return gw_trouble_is_engine_down((enum gw_trouble)h->trouble);
 }
 
 /* A held host sets `draining` too, for the sake of `wait`. */

@@ -39,6 +39,9 @@ const char *gw_trouble_remedy(enum gw_trouble t);
 
 /* The last error of a host whose trouble is engine_silent for this reason. `godwit serve` goes by it. */
 #define GW_ENGINE_STALLED_TEXT "the engine answers /health, but generates nothing for the requests that it has"
+/* With this last error, engine_silent is only the note no_engine. The record keeps the former code, by which
+ * `godwit wait` knows that the host does not serve, and `godwit serve` times the start. */
+#define GW_ENGINE_STARTING_TEXT "the engine has attached, and its HTTP server has yet to answer"
 
 /* Whether an engine of the host may be out of service although the record names a served version. */
 static inline int gw_trouble_is_engine_down(enum gw_trouble t)

@@ -12,10 +12,20 @@ enum { SOURCES_MAX = 257, SOURCE_NAME_MAX = 64 };
 
 /* --- a host --- */
 
+/* A record has one trouble, so that of an engine that is only starting would hide a stuck wait at the host's pool. */
+static enum gw_trouble trouble_of(const struct gw_r_host_status *h)
+{
+	const enum gw_trouble t = gw_record_trouble(h);
+
+	if (t == GW_TROUBLE_NO_ENGINE && gw_wait_list_find_stuck(h->pool_waits, &(struct gw_listed_wait){}))
+		return GW_TROUBLE_NO_ISLAND;
+	return t;
+}
+
 /* The remedy for a wait depends on its cause, which only the pool knows. */
 static void put_trouble(struct gw_wr *w, const struct gw_r_host_status *h)
 {
-	const enum gw_trouble t = gw_record_trouble(h);
+	const enum gw_trouble t = trouble_of(h);
 	struct gw_listed_wait wait;
 
 	gw_out(w, "trouble", t ? "{" : "null");
@@ -169,12 +179,12 @@ struct summary {
 
 static void add(struct summary *s, const struct gw_r_host_status *h, int64_t head)
 {
-	enum gw_trouble t = gw_record_trouble(h);
+	enum gw_trouble t = trouble_of(h);
 	int64_t lag = gw_record_lag(h, head);
 
 	s->answered += gw_record_answered(h) != 0;
 	s->engines += h->for_engines;
-	s->serving_head += lag == 0 && !gw_trouble_is_engine_down(t);
+	s->serving_head += lag == 0 && !gw_record_is_engine_down(h);
 	s->stale += h->state == GW_HOST_STALE || t == GW_TROUBLE_STALE;
 	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
 	s->stalled += gw_record_is_stalled(h) != 0;

@@ -73,6 +73,8 @@ int gw_gate_is_ready(struct gw_gate *g, const uint8_t run[16], uint64_t version)
 void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out);
 /* For how long a server has been answering at the engine's address while no engine is attached; any thread. */
 uint64_t gw_gate_unattached_ns(struct gw_gate *g);
+/* For how long the attached engine's server has been silent, if it has never answered; or else 0. Any thread. */
+uint64_t gw_gate_starting_ns(struct gw_gate *g);
 /* Whether the engine has requests and generates nothing. From now on the limit for that is `stall_ns`, and pools are
  * told `patience_ns` as in pool_state. Any thread. */
 int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns, uint64_t patience_ns);

@@ -35,8 +35,12 @@ static void tell(struct gw_gate *g)
 	if (c->silent == ev.silent)
 		return;
 	c->silent = ev.silent;
+	if (ev.silent && !c->machine.has_answered)
+		c->starting_ns = gw_clock_mono_ns();
 	gw_log(events[c->machine.state], "engine", g->cfg.engine, NULL);
 	gw_gate_tell(g, &ev);
+	if (!ev.silent) /* Only now, so that no other thread sees a silence without its excuse. */
+		c->starting_ns = 0;
 }
 
 void gw_gate_question_hang_up(struct gw_gate_question *q)
@@ -247,6 +251,13 @@ uint64_t gw_gate_unattached_ns(struct gw_gate *g)
 	uint64_t since_ns = g->control.found_ns;
 
 	return since_ns ? gw_clock_mono_ns() - since_ns : 0;
+}
+
+uint64_t gw_gate_starting_ns(struct gw_gate *g)
+{
+	const uint64_t since_ns = g->control.starting_ns;
+
+	return since_ns ? gw_max_u64(gw_clock_mono_ns() - since_ns, 1) : 0;
 }
 
 int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns, uint64_t patience_ns)

@@ -115,6 +115,7 @@ struct gw_gate_control {
 	struct gw_engine_load load; /* as last read */
 	uint64_t reply_parts;       /* that the engine has sent for generation requests */
 	_Atomic uint64_t stall_ns, patience_ns; /* written by the daemon's thread */
+	_Atomic uint64_t starting_ns;           /* since when the engine has been silent without ever answering, or 0 */
 	atomic_int is_stalled;      /* the machine's, for other threads */
 };
 

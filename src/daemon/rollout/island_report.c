@@ -26,6 +26,8 @@ struct engines {
 	uint32_t away;
 	uint64_t busy_ns;       /* the longest */
 	uint32_t busy, stalled; /* engines that do not answer the daemon, and gates whose engines generate nothing */
+	uint32_t silent;        /* gates that are closed because of their attached engines */
+	uint32_t starting;      /* of those, the ones whose engines may still be starting their HTTP servers */
 	enum gw_engine_notice notice; /* its kind, or none for a cost */
 	int poisoned, loads, refused, has_failed;
 };
@@ -186,7 +188,7 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_POISONED;
 	if (gw_disk_driver_shortage(i->disk)[0])
 		return GW_TROUBLE_DISK;
-	if (gates_down(i->gates, GW_DOWN_SILENT) > gw_min_u64(all->busy, all->stalled)) /* A long step generates nothing. */
+	if (all->silent > gw_min_u64(all->busy, all->stalled)) /* A long step generates nothing. */
 		return GW_TROUBLE_ENGINE_SILENT;
 	if (all->present + (uint32_t)__builtin_popcountll(i->retired | starting_gates(i)) < i->expected && !all->s.draining)
 		return GW_TROUBLE_ENGINE_GONE;
@@ -232,6 +234,26 @@ static void add_supervision(struct gw_rollout *i, struct engines *all)
 		(void)snprintf(all->error, sizeof all->error, "%s", GW_ENGINE_STALLED_TEXT);
 }
 
+/* An engine attaches, and then compiles and warms up for minutes before its HTTP server listens. */
+static void add_silence(struct gw_rollout *i, struct engines *all)
+{
+	const uint64_t patience_ns = gw_max_u64(gw_engines_supervision(i->engines)->patience_ns, 2 * GW_ENGINE_STEP_NS);
+	struct gw_admit_view v;
+	struct gw_gate *g;
+
+	for (uint32_t k = 0; (g = gw_gates_at(i->gates, k)); k++) {
+		const uint64_t before_ns = gw_gate_starting_ns(g); /* The gate's thread may change both meanwhile. */
+		uint64_t starting_ns;
+
+		gw_gate_view(g, &v);
+		if (v.serves || v.why != GW_REFUSE_DOWN || v.down != GW_DOWN_SILENT)
+			continue;
+		starting_ns = gw_max_u64(before_ns, gw_gate_starting_ns(g));
+		all->silent++;
+		all->starting += starting_ns && starting_ns < patience_ns;
+	}
+}
+
 static enum gw_prospect prospect_of(struct gw_rollout *i, const struct engines *all)
 {
 	/* `godwit serve` asks several times a second, except while it waits for an engine to end. */
@@ -257,6 +279,7 @@ static void report_served(struct gw_rollout *i)
 		add_engine(&all, &i->e[k]);
 	expect(i, all.present);
 	add_supervision(i, &all);
+	add_silence(i, &all);
 	all.s.for_engines = all.present || all.has_failed || !i->retired || (uint32_t)__builtin_popcountll(i->retired) < i->expected;
 	all.notice = notice_of(i, &all, &notice);
 	if (gw_disk_driver_shortage(i->disk)[0])
@@ -270,6 +293,8 @@ static void report_served(struct gw_rollout *i)
 	all.s.loads_adapters = gw_adapters_have_engines(i->adapters) != 0;
 	if (!all.error[0] && all.s.trouble == GW_TROUBLE_ADAPTER)
 		(void)gw_utf8_clean(all.error, sizeof all.error, refusal);
+	if (all.s.trouble == GW_TROUBLE_ENGINE_SILENT && all.starting == all.silent && !all.has_failed)
+		(void)gw_utf8_clean(all.error, sizeof all.error, GW_ENGINE_STARTING_TEXT);
 	if (all.s.trouble == GW_TROUBLE_ENGINE_BUSY)
 		(void)gw_utf8_clean(all.error, sizeof all.error, GW_ENGINE_BUSY_TEXT);
 	if (!all.error[0] && all.notice) /* for askers that do not know the field `notice` */
