@@ -83,6 +83,7 @@ struct gw_fleet {
 	uint8_t newest_run[16];
 	uint64_t newest;
 	struct gw_fleet_versions published[GW_FLEET_PRECISIONS_MAX]; /* The owner keeps those that it knows. */
+	const char *precision_names[GW_FLEET_PRECISIONS_MAX];	     /* the owner's; each may be NULL or empty */
 
 	struct gw_fleet_island **islands; /* in the natural order of their names */
 	uint32_t island_n;
@@ -94,10 +95,11 @@ struct gw_fleet {
 	uint32_t release_n;
 
 	struct gw_demand demand;
-	uint32_t wanted;    /* including held islands */
-	uint64_t scaler_ns; /* when one last asked, or 0 if there is none */
-	uint64_t drain_ns;  /* how long the requests that cannot move have lately taken */
-	uint64_t short_ns;  /* since when the supply has been short without rising, or 0 */
+	uint32_t wanted;	/* including held islands */
+	uint32_t scaler_doubts; /* how often a scaler must still ask to be told from a person who only looks */
+	uint64_t scaler_ns;	/* when one last asked, or 0 if there is none */
+	uint64_t drain_ns;	/* how long the requests that cannot move have lately taken */
+	uint64_t short_ns;	/* since when the supply has been short without rising, or 0 */
 	uint32_t supply;
 	uint64_t named_ns[GW_FLEET_PRECISIONS_MAX]; /* when a rollout last asked for each precision, or 0 */
 	uint64_t new_tokens;			    /* generated between the last two ticks, except by held islands */

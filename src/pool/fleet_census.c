@@ -16,6 +16,7 @@ void gw_target_note_outlook(struct gw_target *t, const struct gw_host_outlook *o
 {
 	if (outlook->prospect != t->prospect)
 		t->prospect_ns = now_ns;
+	t->is_out_of_touch = false;
 	t->prospect = outlook->prospect;
 	t->obstacle = outlook->obstacle < GW_TROUBLES ? outlook->obstacle : GW_TROUBLE_OTHER;
 	/* Work that is only repeated does not count, since a host goes on with it beside an engine that hangs. */
@@ -76,6 +77,8 @@ static enum gw_condition gate_condition(const struct gw_fleet *f, const struct g
 	const struct gw_fleet_island *island = t->island;
 	enum gw_condition condition = t->prospect ? GW_CONDITION_STARTING : GW_CONDITION_UNREADY;
 
+	if (t->is_out_of_touch)
+		return GW_CONDITION_SILENT;
 	if (t->rules.takes_requests)
 		condition = engine_condition(f, t, w);
 	if (condition == GW_CONDITION_SERVES || condition >= GW_CONDITION_NO_ENGINE)
@@ -102,7 +105,7 @@ static enum gw_condition absent_condition(const struct gw_fleet *f, const struct
 	if (island->phase == GW_FLEET_STARTING && island->job == GW_FLEET_JOB_RUNNING && !island->has_served)
 		return GW_CONDITION_STARTING;
 	if (f->now_ns < gw_max_u64(island->awaited_ns, f->began_ns + REDIAL_NS))
-		return GW_CONDITION_RECONNECTING;
+		return GW_CONDITION_SILENT;
 	return GW_CONDITION_DISCONNECTED;
 }
 
@@ -137,17 +140,47 @@ static enum gw_supply supply_for(const struct gw_fleet *f, const struct gw_pool_
 {
 	char text[GW_FLEET_TEXT_BYTES];
 
-	if (!f->scaler_ns)
+	if (!f->scaler_ns || f->scaler_doubts)
 		return GW_SUPPLY_NONE;
 	if (w->is.waited_ns > gw_fleet_overdue_ns(f) || gw_fleet_describe_shortage(f, text))
 		return GW_SUPPLY_OVERDUE;
 	return GW_SUPPLY_EXPECTED;
 }
 
+/* A gate that is drained, or whose host cannot take new versions, still finishes the requests that it has. */
+enum gw_condition gw_target_reply_condition(const struct gw_target *t)
+{
+	if (t->is_out_of_touch)
+		return GW_CONDITION_SILENT;
+	if (!t->rules.takes_requests && (gw_trouble_is_engine_down(t->obstacle) || t->obstacle == GW_TROUBLE_POISONED))
+		return GW_CONDITION_TROUBLED;
+	return t->is_ejected || t->is_down ? GW_CONDITION_FAILING : GW_CONDITION_SERVES;
+}
+
+/* An island that has requests is as bad as the worst gate that has one. A pause does not wait for evaluations. */
+static void count_replying(const struct gw_fleet_island *island, const struct gw_pool_waiter *w,
+			   struct gw_wait_census *census)
+{
+	const struct gw_target *worst = nullptr;
+
+	for (const struct gw_target *t = island->gates; t; t = t->next) {
+		if (!t->sent.first || (t->is_held && w->is.kind == GW_WAITER_PAUSE))
+			continue;
+		if (!worst || gw_target_reply_condition(t) > gw_target_reply_condition(worst))
+			worst = t;
+	}
+	if (worst)
+		gw_wait_census_add(census, gw_text_of(island->name), true, gw_target_reply_condition(worst),
+				   worst->obstacle);
+}
+
 void gw_fleet_take_census(const struct gw_fleet *f, const struct gw_pool_waiter *w, struct gw_wait_census *out)
 {
-	for (uint32_t i = 0; i < f->island_n; i++)
-		if (matters_to(f->islands[i], w))
+	for (uint32_t i = 0; i < f->island_n; i++) {
+		if (w->is.awaited != GW_AWAITS_ISLANDS)
+			count_replying(f->islands[i], w, out);
+		else if (matters_to(f->islands[i], w))
 			count_island(f, f->islands[i], w, out);
+	}
 	out->supply = supply_for(f, w);
 }

@@ -193,6 +193,7 @@ struct gw_target {
 	enum gw_stop_notice stop;
 	uint8_t prospect, obstacle; /* as in pool_state */
 	uint64_t prospect_ns;	    /* when the first of those last changed */
+	bool is_out_of_touch;	    /* Its states have stopped coming, so `rules` takes no requests. */
 	bool keeps_kv_cache;
 	bool lacks_health_check;
 	bool reports_load; /* Otherwise the owner asks the engine for it. */

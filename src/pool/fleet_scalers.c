@@ -153,6 +153,12 @@ struct gw_fleet_cluster *gw_fleet_note_scaler(struct gw_fleet *f, const char *na
 	if (name && !c)
 		return NULL;
 	f->changes += !f->scaler_ns;
+	if (name)
+		f->scaler_doubts = 0;
+	else if (!f->scaler_ns)
+		f->scaler_doubts = 2; /* A person looks once or twice, and a scaler asks again and again. */
+	else if (f->scaler_doubts)
+		f->scaler_doubts--;
 	f->now_ns = f->scaler_ns = now_ns;
 	if (c) {
 		c->share.max = max;

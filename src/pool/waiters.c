@@ -51,12 +51,22 @@ static struct gw_pool_waiter waiter_for(const struct gw_routed *q, enum gw_await
 					      .version = GW_WAIT_NO_VERSION}};
 }
 
+static void note_precisions(const struct gw_fleet *f, const struct gw_routed *q, struct gw_pool_waiter *w)
+{
+	const char *name =
+		__builtin_popcount(q->precisions) == 1 ? f->precision_names[__builtin_ctz(q->precisions)] : nullptr;
+
+	/* If the only precision has no name, a request that is tied to it waits like any other. */
+	w->precisions = name && !name[0] ? 0 : q->precisions;
+	w->is.precision = w->precisions ? name : nullptr;
+}
+
 struct gw_pool_waiter gw_waiter_of_request(const struct gw_fleet *f, const struct gw_routed *q, uint64_t now_ns)
 {
 	const struct gw_fleet_hold *hold = gw_routing_hold_of(f->routing, q);
 	struct gw_pool_waiter w = waiter_for(q, GW_AWAITS_ISLANDS, now_ns);
 
-	w.precisions = q->precisions;
+	note_precisions(f, q, &w);
 	if (hold) {
 		w.is.kind = GW_WAITER_EVALUATIONS;
 		w.is.version = hold->version;
@@ -98,6 +108,23 @@ static void add_requests(struct gw_waiters *ws, const struct gw_fleet *f, enum g
 	}
 }
 
+/* A reply may take any time, so a request that has been sent is listed only if its island is unwell. */
+static void add_sent_requests(struct gw_waiters *ws, const struct gw_routing *r, uint64_t now_ns)
+{
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		if (gw_target_reply_condition(r->targets[i]) == GW_CONDITION_SERVES)
+			continue;
+		for (const struct gw_routed *q = r->targets[i]->sent.first; q; q = q->next) {
+			struct gw_pool_waiter w = waiter_for(q, GW_AWAITS_REPLIES, now_ns);
+
+			w.is.kind = gw_routing_hold_of(r, q) ? GW_WAITER_EVALUATIONS : GW_WAITER_REQUESTS;
+			w.is.waited_ns = now_ns - gw_min_u64(q->sent_ns, now_ns);
+			if (!q->is_probe || w.is.waited_ns > GW_PROBE_NS)
+				gw_waiters_add(ws, &w);
+		}
+	}
+}
+
 /* --- refused rollouts --- */
 
 static bool are_refusals_over(const struct gw_refusals *refusals, const struct gw_fleet *f, uint64_t now_ns)
@@ -132,11 +159,26 @@ static void add_refusals(struct gw_waiters *ws, const struct gw_fleet *f, uint64
 
 /* --- judging --- */
 
+/* A pause also waits for the requests that have lost their islands, and so for an island that takes them. */
+static void follow_lost_request(const struct gw_fleet *f, struct gw_pool_waiter *w)
+{
+	const struct gw_routed *q = f->routing->waiting.first;
+
+	while (q && (!q->tries || gw_routing_is_evaluation(f->routing, q)))
+		q = q->next;
+	if (!q)
+		return;
+	w->is.awaited = GW_AWAITS_ISLANDS;
+	note_precisions(f, q, w);
+}
+
 void gw_waiter_judge(struct gw_pool_waiter *w, const struct gw_fleet *f)
 {
 	struct gw_wait_census census = {};
 
-	if (w->is.awaited == GW_AWAITS_ISLANDS)
+	if (w->is.kind == GW_WAITER_PAUSE && w->is.awaited == GW_AWAITS_REPLIES)
+		follow_lost_request(f, w);
+	if (w->is.awaited <= GW_AWAITS_ABORT)
 		gw_fleet_take_census(f, w, &census);
 	gw_wait_judge(&w->is, &census, &w->verdict);
 }
@@ -162,6 +204,7 @@ void gw_waiters_finish(struct gw_waiters *ws, const struct gw_fleet *f, enum gw_
 {
 	add_refusals(ws, f, now_ns);
 	add_requests(ws, f, end_of_pause, now_ns);
+	add_sent_requests(ws, f->routing, now_ns);
 	for (uint32_t i = ws->n; i--;) {
 		gw_waiter_judge(&ws->v[i], f);
 		if (has_gone(&ws->v[i]))

@@ -54,6 +54,8 @@ struct gw_pool_waiter gw_waiter_of_request(const struct gw_fleet *f, const struc
 
 /* fleet_census.c */
 void gw_target_note_outlook(struct gw_target *t, const struct gw_host_outlook *outlook, uint64_t now_ns);
+/* What the gate means for the requests that it already has. */
+enum gw_condition gw_target_reply_condition(const struct gw_target *t);
 void gw_fleet_take_census(const struct gw_fleet *f, const struct gw_pool_waiter *w, struct gw_wait_census *out);
 
 #endif

@@ -26,8 +26,14 @@ struct explanation {
 	const char *reason, *cause, *remedy;
 };
 
-/* The reasons that do not depend on the islands. */
+/* The reasons that apply unless the islands have a better one. */
 static const struct explanation explanations[GW_AWAITED_KINDS] = {
+	[GW_AWAITS_REPLIES] = {GW_OUTLOOK_UNDER_WAY, "requests", "earlier requests have not ended",
+			       "let them finish, or end them with POST /abort_requests"},
+	[GW_AWAITS_ABORT] = {GW_OUTLOOK_UNDER_WAY, "abort", "the aborted requests have not ended",
+			     "if this lasts, read the engine's log"},
+	[GW_AWAITS_DAEMON] = {GW_OUTLOOK_UNDER_WAY, "daemon", "this host's daemon does not answer",
+			      "if this lasts, check that it is not frozen, or start it with `godwit up`"},
 	[GW_AWAITS_TRAINER] = {GW_OUTLOOK_UNDER_WAY, "unpublished", "that has not been published",
 			       "check that number, and that the trainer is running"},
 	[GW_AWAITS_PUBLISHER] = {GW_OUTLOOK_UNDER_WAY, "publishing", "the pool's host is still publishing",
@@ -37,7 +43,7 @@ static const struct explanation explanations[GW_AWAITED_KINDS] = {
 				   "check that mount on the pool's host"},
 	[GW_AWAITS_DISK] = {GW_OUTLOOK_UNDER_WAY, "disk", "the pool is still saving its state",
 			    "check the disk of host.state on the pool's host"},
-	[GW_AWAITS_REQUESTS] = {GW_OUTLOOK_UNDER_WAY, "requests", "earlier requests have not ended",
+	[GW_AWAITS_REQUESTS] = {GW_OUTLOOK_UNDER_WAY, "requests", "earlier requests are still waiting at the pool",
 				"let them finish, or end them with POST /abort_requests"},
 	[GW_AWAITS_ANSWER] = {GW_OUTLOOK_UNDER_WAY, "answer", "the islands have not answered it yet",
 			      "if this lasts, `godwit health` shows what they are doing"},
@@ -63,8 +69,9 @@ static const struct explanation unsuitable = {GW_OUTLOOK_UNDER_WAY, "unsuitable"
 				not_supplied = {GW_OUTLOOK_STUCK, "not_supplied",
 						"the scaler has supplied no island for longer than a start takes",
 						"read the scaler's log, or " START_ONE},
-				no_island = {GW_OUTLOOK_STUCK, "no_island", "there is no island that could serve it",
-					     "join a host with `godwit up --join`, and " START_ONE};
+				no_island = {
+					GW_OUTLOOK_STUCK, "no_island", "there is no island that could serve it",
+					"run `godwit up` on a serving host, with --join if it is new, and " START_ONE};
 
 static const struct {
 	const char *reason, *one, *many, *remedy;
@@ -73,14 +80,14 @@ static const struct {
 	[GW_CONDITION_CATCHING_UP] = {"catching_up", "is catching up", "are catching up"},
 	[GW_CONDITION_STARTING] = {"starting", "is starting its engine", "are starting their engines"},
 	[GW_CONDITION_UNREADY] = {"unready", "is not ready", "are not ready"},
-	[GW_CONDITION_RECONNECTING] = {"reconnecting", "is connecting again", "are connecting again"},
+	[GW_CONDITION_SILENT] = {"silent", "does not answer", "do not answer",
+				 "if this lasts, check that host and the network to it"},
 	[GW_CONDITION_QUEUED] = {"queued", "waits for a node", "wait for nodes"},
 	[GW_CONDITION_NO_ENGINE] = {"no_engine", "has no engine", "have no engines", START_ONE},
 	[GW_CONDITION_HELD] = {"held", "is held at an earlier version", "are held at earlier versions",
 			       "end the hold with `godwit hold --release`"},
 	[GW_CONDITION_DRAINED] = {"drained", "is drained", "are drained", "end the drain with `godwit drain --undo`"},
-	[GW_CONDITION_TROUBLED] = {"troubled", "has the trouble", "have troubles such as",
-				   "follow the advice of `godwit health` for that trouble"},
+	[GW_CONDITION_TROUBLED] = {"troubled", "has the trouble", "have troubles such as"},
 	[GW_CONDITION_REFUSES_ADAPTER] = {"refuses_adapter", "cannot load the adapter", "cannot load the adapter",
 					  "read the engine's reason in `godwit health`"},
 	[GW_CONDITION_FAILING] = {"failing", "has an engine that fails", "have engines that fail",
@@ -167,19 +174,30 @@ static void name_waiter(const struct gw_waiter *w, struct gw_wait_verdict *v)
 		APPEND(v->subject, " for the adapter %s", w->adapter);
 	else if (w->awaited == GW_AWAITS_ISLANDS)
 		APPEND(v->subject, " for an island");
+	else if (w->awaited == GW_AWAITS_REPLIES && w->kind != GW_WAITER_PAUSE)
+		APPEND(v->subject, " for %s", w->count == 1 ? "its reply" : "their replies");
 }
 
-static void name_group(const struct gw_census_group *g, enum gw_condition k, struct gw_wait_verdict *v)
+static void list_names(const char *lead, const struct gw_census_group *g, struct gw_wait_verdict *v)
 {
 	static_assert(GW_CENSUS_NAMES == 2);
-	APPEND(v->cause, "%sthe island%s %s", v->cause[0] ? ", and " : "", g->n == 1 ? "" : "s", g->names[0]);
+	APPEND(v->cause, "%sthe island%s %s", lead, g->n == 1 ? "" : "s", g->names[0]);
 	if (g->n == 2)
 		APPEND(v->cause, " and %s", g->names[1]);
 	else if (g->n > 2)
 		APPEND(v->cause, ", %s and %" PRIu32 " more", g->names[1], g->n - 2);
+}
+
+static void name_group(const struct gw_census_group *g, enum gw_condition k, struct gw_wait_verdict *v)
+{
+	const char *remedy = k == GW_CONDITION_TROUBLED ? gw_trouble_remedy(g->trouble) : conditions[k].remedy;
+
+	list_names(v->cause[0] ? ", and " : "", g, v);
 	APPEND(v->cause, " %s", g->n == 1 ? conditions[k].one : conditions[k].many);
 	if (k == GW_CONDITION_TROUBLED)
-		APPEND(v->cause, " %s", gw_trouble_code(g->trouble));
+		APPEND(v->cause, " %s (%s)", gw_trouble_code(g->trouble), gw_trouble_what(g->trouble));
+	if (remedy)
+		APPEND(v->remedy, "%s%s", v->remedy[0] ? ", or " : "", remedy);
 }
 
 /* The counted islands are the nearer cause, so the others are named only if none of those is in the range. */
@@ -193,10 +211,8 @@ static void name_islands(const struct gw_wait_census *c, struct range range, str
 		if (!v->reason)
 			v->reason = conditions[k].reason;
 		name_group(&groups[k], k, v);
-		if (conditions[k].remedy)
-			APPEND(v->remedy, "%s%s", v->remedy[0] ? ", or " : "", conditions[k].remedy);
 	}
-	v->outlook = v->remedy[0] ? GW_OUTLOOK_STUCK : GW_OUTLOOK_UNDER_WAY;
+	v->outlook = range.first == blocked.first ? GW_OUTLOOK_STUCK : GW_OUTLOOK_UNDER_WAY;
 	if (!v->remedy[0])
 		APPEND(v->remedy, NO_ACTION);
 }
@@ -222,6 +238,17 @@ static bool has_share(const struct gw_waiter *w, uint32_t islands, uint32_t lack
 	return islands && (double)islands / (islands + lacking) >= w->share;
 }
 
+/* The name of a precision to which an island converts its weights is no value for --precision. */
+static void name_missing_precision(const char *precision, struct gw_wait_verdict *v)
+{
+	APPEND(v->cause, " in the precision %s", precision);
+	if (!strstr(precision, "-from-"))
+		(void)snprintf(
+			v->remedy, sizeof v->remedy,
+			"run `godwit up --precision %s` on a serving host, with --join if it is new, and " START_ONE,
+			precision);
+}
+
 static void judge_islands(const struct gw_waiter *w, const struct gw_wait_census *c, struct gw_wait_verdict *v)
 {
 	const uint32_t serving = c->counted[GW_CONDITION_SERVES].n + c->others[GW_CONDITION_SERVES].n;
@@ -241,6 +268,24 @@ static void judge_islands(const struct gw_waiter *w, const struct gw_wait_census
 		name_islands(c, blocked, v);
 	else
 		explain(&no_island, v);
+	if (w->precision && v->reason == no_island.reason)
+		name_missing_precision(w->precision, v);
+	/* A drained island does not count, so the others then make up the share. */
+	if (v->outlook == GW_OUTLOOK_STUCK && serving &&
+	    c->counted[GW_CONDITION_TROUBLED].n + c->counted[GW_CONDITION_STUCK].n)
+		APPEND(v->remedy, "; to go on without that island, run `godwit drain` on it");
+}
+
+/* A request that is running ends only on its own island, so the worst of those islands decides. */
+static void judge_replies(const struct gw_waiter *w, const struct gw_wait_census *c, struct gw_wait_verdict *v)
+{
+	if (count(c->counted, blocked) || count(c->counted, coming)) {
+		name_islands(c, count(c->counted, blocked) ? blocked : coming, v);
+		return;
+	}
+	explain(&explanations[w->awaited], v);
+	if (c->counted[GW_CONDITION_SERVES].n)
+		list_names(" on ", &c->counted[GW_CONDITION_SERVES], v);
 }
 
 void gw_wait_judge(const struct gw_waiter *w, const struct gw_wait_census *c, struct gw_wait_verdict *out)
@@ -250,7 +295,16 @@ void gw_wait_judge(const struct gw_waiter *w, const struct gw_wait_census *c, st
 	name_waiter(w, out);
 	if (w->awaited == GW_AWAITS_ISLANDS)
 		judge_islands(w, c, out);
+	else if (w->awaited == GW_AWAITS_REPLIES || w->awaited == GW_AWAITS_ABORT)
+		judge_replies(w, c, out);
+	else if (w->awaited == GW_AWAITS_TRAINERS_HOST)
+		explain(&(struct explanation){GW_OUTLOOK_STUCK, "cut_off", gw_trouble_what(GW_TROUBLE_CUT_OFF),
+					      gw_trouble_remedy(GW_TROUBLE_CUT_OFF)},
+			out);
 	else
 		explain(&explanations[w->awaited], out);
+	/* Scripts wait for a coming version of the model as a matter of course. */
+	if (w->kind == GW_WAITER_COMMAND && w->awaited == GW_AWAITS_TRAINER && !w->adapter[0])
+		out->outlook = GW_OUTLOOK_ROUTINE;
 	assert(out->reason && out->cause[0] && out->remedy[0]);
 }

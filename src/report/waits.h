@@ -13,7 +13,7 @@
 #define GW_WAIT_QUIET_NS UINT64_C(3000000000)
 #define GW_WAIT_NO_VERSION UINT64_MAX
 
-enum { GW_WAIT_NAME_BYTES = 65, GW_CENSUS_NAMES = 2, GW_WAIT_REMEDY_BYTES = 384, GW_WAIT_SENTENCE_BYTES = 768 };
+enum { GW_WAIT_NAME_BYTES = 65, GW_CENSUS_NAMES = 2, GW_WAIT_CLAUSE_BYTES = 380, GW_WAIT_SENTENCE_BYTES = 768 };
 
 enum gw_waiter_kind {
 	GW_WAITER_UPDATE, /* a call that publishes or awaits a version of the model or of an adapter */
@@ -28,12 +28,16 @@ enum gw_waiter_kind {
 };
 
 enum gw_awaited {
-	GW_AWAITS_ISLANDS, /* Only this one depends on the census. */
+	GW_AWAITS_ISLANDS, /* The census has all islands that could serve it. */
+	GW_AWAITS_REPLIES, /* For this one and the next, the census counts the islands that have the requests. */
+	GW_AWAITS_ABORT,
 	GW_AWAITS_TRAINER, /* to publish the version */
+	GW_AWAITS_TRAINERS_HOST,
+	GW_AWAITS_DAEMON, /* of the waiter's own host */
 	GW_AWAITS_PUBLISHER,
 	GW_AWAITS_FILE_SYSTEM,
 	GW_AWAITS_DISK,
-	GW_AWAITS_REQUESTS, /* to end */
+	GW_AWAITS_REQUESTS, /* to leave the pool */
 	GW_AWAITS_ANSWER,   /* of an island */
 	GW_AWAITS_ROOM,
 	GW_AWAITS_MEMORY,
@@ -52,6 +56,7 @@ struct gw_waiter {
 	uint64_t waited_ns;		  /* by the oldest */
 	uint64_t version;		  /* or GW_WAIT_NO_VERSION */
 	char adapter[GW_WAIT_NAME_BYTES]; /* Unless it is empty, the version is this adapter's. */
+	const char *precision;		  /* the only one that it accepts, or NULL */
 	double share;			  /* of the counted islands that must serve; with 0, any one island will do */
 };
 
@@ -63,7 +68,7 @@ enum gw_condition {
 	GW_CONDITION_CATCHING_UP,
 	GW_CONDITION_STARTING,
 	GW_CONDITION_UNREADY, /* A daemon of 0.5.0 does not say why. */
-	GW_CONDITION_RECONNECTING,
+	GW_CONDITION_SILENT,  /* Its gates have gone or say nothing, for less time than a restart takes. */
 	GW_CONDITION_QUEUED,
 	/* These need a person: */
 	GW_CONDITION_NO_ENGINE,
@@ -108,7 +113,7 @@ struct gw_wait_verdict {
 	enum gw_outlook outlook;
 	const char *reason; /* a word for programs */
 	bool is_met;	    /* Enough islands serve what is awaited, as far as the census shows. */
-	char subject[GW_RECORD_ERROR_MAX / 2], cause[GW_RECORD_ERROR_MAX], remedy[GW_WAIT_REMEDY_BYTES];
+	char subject[GW_RECORD_ERROR_MAX / 2], cause[GW_WAIT_CLAUSE_BYTES], remedy[GW_WAIT_CLAUSE_BYTES];
 };
 
 void gw_wait_judge(const struct gw_waiter *w, const struct gw_wait_census *c, struct gw_wait_verdict *out);

@@ -133,7 +133,15 @@ class Story(Fleet):
         self.flood(asked)
 
     def a_new_run_ends_a_forgotten_pause(self) -> None:
-        self.call("/pause")
+        running = Asked(self.port, body_of("", 3, hold=True), timeout=120)
+        self.wait("an engine holds the request", 60, lambda: any(server.running for server in self.servers))
+        pause = Asked(self.port, path="/pause?mode=wait", timeout=120)
+        self.wait("the pause has waited for longer than limits.stall", 60,
+                  lambda: ask(self.port, path="/waits", method="GET").json()["waits"], every=0.3)
+        assert (self.pool_trouble() or [""])[0] != "pool_paused"  # Its time counts from the answer.
+        for server in self.servers:
+            server.release()
+        assert running.reply().status == 200 and pause.reply().status == 200
         held = Asked(self.port, body_of(""), timeout=120)
         self.wait("health reports the pause", 100, lambda: (self.pool_trouble() or [""])[0] == "pool_paused", every=0.3)
         self.trainer.call("seed", "publish", str(write(self.root / "next", 0)), "--run-name", "next", "--policy", self.policy)

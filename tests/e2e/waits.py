@@ -7,6 +7,7 @@ import json
 import logging
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +16,7 @@ from unittest import mock
 
 import numpy as np
 from browser import Browser
-from harness import TOP, Asked, Fleet, Json, ask, body_of, hosts_of, in_order, main, write
+from harness import TOP, Asked, Fleet, Json, ask, body_of, free_port, hosts_of, in_order, main, write
 from harness.publishing import Weights
 
 sys.path[:0] = [str(TOP / "contrib/python"), str(TOP / "contrib/trainers")]
@@ -27,7 +28,7 @@ from godwit_trainers.waiting import explained
 class Story(Fleet):
     def __init__(self) -> None:
         super().__init__()
-        self.a, self.b = self.add_gated("a"), self.add_gated("b")
+        self.a, self.b = self.add_gated("a", health="200ms"), self.add_gated("b", health="200ms")
         self.add_pool(root=str(self.root), update_share="100")
         self.trainer.set("monitor", listen=self.trainer.monitor)
         self.start_trainer()
@@ -113,6 +114,49 @@ class Story(Fleet):
         assert "POST /resume" in self.await_wait("requests", "under_way", "paused")["text"]
         assert ask(self.port, b"{}", path="/resume").status == 200 and request.reply().status == 200
 
+    def an_engine_that_is_starting_is_no_trouble(self) -> None:
+        self.scripted.pop(self.a).stop()
+        self.start_scripted(self.a, port=free_port())  # It attaches, and nothing listens where its gate asks.
+        self.wait("the engine has attached", 60, lambda: "its HTTP server has yet to answer" in (
+            hosts_of(self.trainer.json("health", ok=(0, 4, 8)))["a"]["last_error"] or ""), every=0.2)
+        said = self.trainer.call("health")
+        print(said)
+        assert "1 serving the newest version" in said and "none in trouble" in said
+        said = self.b.command("wait", "--version", 1, "--timeout", "1s", ok=(5,)).stderr
+        assert "the island a is starting its engine" in said, said
+        self.scripted.pop(self.a).stop()
+        self.start_scripted(self.a)
+        self.wait_ready(2)
+
+    def requests_at_a_silent_engine_are_listed(self) -> None:
+        for engine in self.scripted.values():
+            engine.tell("holds 1")
+        request = Asked(self.port, body_of("id=7 hold=1", 3), timeout=120)
+        host = self.wait("an engine has the request", 60, lambda: next(
+            (host for host, engine in self.scripted.items() if any(line.startswith("took 7") for line in engine.lines())), None))
+        pause = Asked(self.port, b"{}", path="/pause?mode=wait", timeout=120)
+        unknown = subprocess.Popen([self.tools.godwit, "wait", "--adapter", "none", "--version", "1", "--run", self.trainer.sockets])
+        self.at_end.callback(unknown.kill)
+        self.scripted[host].tell("route /health 503")
+        self.await_wait("command", "under_way", "unpublished")
+        for waiter in "requests", "pause":
+            text = self.await_wait(waiter, "stuck", "troubled")["text"]
+            assert f"the island {host.island} has the trouble engine_silent" in text and "read the engine's log" in text, text
+        for engine in self.scripted.values():
+            engine.tell("route /health 200")
+            engine.tell("holds 0")
+        assert request.reply().status == 200 and pause.reply().status == 200
+        assert ask(self.port, b"{}", path="/resume").status == 200
+        unknown.kill()
+        unknown.wait()
+
+    def a_host_that_has_only_joined_is_not_waited_for(self) -> None:
+        joined = self.add_host("c", "eu", "c", self.policy)
+        self.join(joined)
+        self.wait("the pool's host leaves it out", 60,
+                  lambda: self.trainer.json("wait", "--version", 1, "--timeout", 30)["not_in_pool"])
+        joined.stop()
+
     def a_wait_for_an_abandoned_version_fails_at_once(self) -> None:
         assert self.update().reply().status == 200
         self.trainer.call("rollback", 1)
@@ -168,17 +212,26 @@ class Story(Fleet):
                 self.wait("the rank names its daemon", 60, lambda: any("not down or frozen" in line for line in self.trainers_log))
                 said = self.a.command("wait", "--version", 0, "--timeout", "500ms", ok=(5,)).stderr  # Its round is cut short.
                 assert "there is no island" not in said, said
+                said = self.trainer.command("wait", "--version", 0, "--timeout", "200ms", ok=(5,)).stderr
+                assert "because this host's daemon does not answer" in said, said
             finally:
                 self.trainer.process.send(signal.SIGCONT)
             assert done.result().version == 2
+
+    def an_island_says_that_the_trainers_host_has_gone(self) -> None:
+        self.trainer.stop()
+        self.wait("`godwit wait` says so", 60, lambda: "start the trainer's host" in self.a.command(
+            "wait", "--version", 9, "--timeout", 0, ok=(5,)).stderr, every=0.2)
 
 
 def test() -> None:
     with Story() as s:
         in_order(s.the_last_engine_that_is_not_held_goes, s.a_command_that_waits_is_a_trouble_too, s.requests_wait_for_a_pause,
+                 s.an_engine_that_is_starting_is_no_trouble, s.requests_at_a_silent_engine_are_listed,
+                 s.a_host_that_has_only_joined_is_not_waited_for,
                  s.a_wait_for_an_abandoned_version_fails_at_once, s.a_trainer_that_has_gone_back_too_is_waited_for,
                  s.an_update_of_a_replaced_run_fails_at_once, s.a_rank_says_which_other_it_waits_for,
-                 s.a_rank_says_that_its_daemon_is_silent)
+                 s.a_rank_says_that_its_daemon_is_silent, s.an_island_says_that_the_trainers_host_has_gone)
 
 
 if __name__ == "__main__":

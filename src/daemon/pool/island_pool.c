@@ -92,16 +92,17 @@ static void put(_Atomic uint64_t *to, uint64_t value)
 	atomic_store_explicit(to, value, memory_order_relaxed);
 }
 
+/* A pause is timed from the answer to the trainer's last call, since that call shows that the trainer is there. */
 static void time_pause(struct gw_island_pool *pool, int is_paused)
 {
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop), since_ns = pool->counters.paused_since_ns;
-	int is_updating = 0;
+	int has_call = 0;
 
 	for (const struct gw_pool_call *call = pool->calls; call; call = call->next_waiting)
-		is_updating |= call->update != NULL;
+		has_call |= call->update || call->pauses;
 	if (!is_paused && since_ns)
 		put(&pool->counters.last_pause_ns, now_ns - since_ns);
-	put(&pool->counters.paused_since_ns, !is_paused ? 0 : since_ns && !is_updating ? since_ns : now_ns);
+	put(&pool->counters.paused_since_ns, !is_paused ? 0 : since_ns && !has_call ? since_ns : now_ns);
 }
 
 static void publish_counts(struct gw_island_pool *pool)

@@ -141,6 +141,7 @@ static void abort_requests(struct gw_pool_call *call, int is_vllm)
 	}
 	abort_at_pool(call, &a);
 	abort_at_islands(call, &a);
+	call->aborts = 1;
 	call->until_ns = gw_call_now_ns(call) + ABORT_NS;
 	gw_call_wait(call, is_aborted);
 }

@@ -28,6 +28,7 @@ struct gw_pool_call {
 	unsigned failed_errands;
 	uint64_t change;    /* of the promises, which must be saved */
 	const char *answer; /* that follows then */
+	uint64_t saving_ns; /* since when it has waited for that */
 
 	/* For some kinds of call: */
 	struct gw_update *update;

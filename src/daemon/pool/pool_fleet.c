@@ -91,6 +91,8 @@ static void init_table(struct gw_island_pool *pool, const struct gw_config *cfg)
 	gw_fleet_init(&pool->fleet, &fleet, pool->routing, gw_loop_now_ns(pool->front.loop));
 	pool->fleet.demand.trainer_islands = (double)cfg->pool_trainer_islands;
 	pool->fleet.wall_offset_ns = gw_clock_wall_ns() - pool->fleet.now_ns;
+	for (unsigned i = 0; i < GW_PRECISIONS_MAX + GW_POOL_CONVERSIONS_MAX; i++)
+		pool->fleet.precision_names[i] = gw_pool_precision_name(pool, i);
 	memset(pool->models, 0, sizeof pool->models);
 }
 

@@ -217,6 +217,7 @@ static void on_tick(void *ctx, unsigned silent_s)
 	if (silent_s < SUSPECT_S)
 		return;
 	r.takes_requests = 0; /* Its next state takes this back. */
+	t->is_out_of_touch = true;
 	gw_routing_update(pool->routing, t, &r);
 	pool->islands_changed = 1;
 }

@@ -215,6 +215,7 @@ void gw_call_answer_when_saved(struct gw_pool_call *call, const char *json)
 	const struct gw_island_pool *pool = gw_island_pool_of(call->client);
 
 	call->answer = json;
+	call->saving_ns = gw_call_now_ns(call);
 	call->until_ns = gw_loop_now_ns(pool->front.loop) + pool->settings.update_timeout_ns;
 	gw_call_stop_waiting(call);
 	gw_call_wait(call, is_saved);

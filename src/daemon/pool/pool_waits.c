@@ -44,8 +44,8 @@ static struct gw_pool_waiter waiter_of_call(const struct gw_pool_call *call)
 
 	if (call->update)
 		describe_update(call->update, &w);
-	else if (call->pauses)
-		w.is.awaited = GW_AWAITS_REQUESTS;
+	else if (call->pauses || call->aborts)
+		w.is.awaited = call->aborts ? GW_AWAITS_ABORT : GW_AWAITS_REPLIES;
 	else if (call->errands || !call->probed_ns)
 		w.is.awaited = GW_AWAITS_ANSWER;
 	if (call->answer)
@@ -81,6 +81,9 @@ static enum gw_awaited add_calls(struct gw_island_pool *pool)
 
 		if (call->update || call->pauses)
 			end_of_pause = GW_AWAITS_UPDATE;
+		/* Every call saves before it answers, so the disk is to blame only if that alone takes long. */
+		if (call->answer && gw_call_now_ns(call) < call->saving_ns + GW_WAIT_QUIET_NS)
+			continue;
 		if (!call->probed_ns || w.is.waited_ns > GW_PROBE_NS)
 			gw_waiters_add(&pool->waits.waiters, &w);
 	}
@@ -106,6 +109,15 @@ static void add_unread_requests(struct gw_island_pool *pool, uint64_t now_ns)
 	}
 }
 
+static bool is_published(const struct gw_island_pool *pool, const struct gw_waiter *w)
+{
+	const struct gw_adapter_history *h = gw_adapter_list_find(&pool->adapters[0], w->adapter);
+
+	if (w->adapter[0])
+		return h && h->v[h->n - 1].version >= w->version;
+	return pool->fleet.any_newest && pool->fleet.newest >= w->version;
+}
+
 /* The caller has the lock. */
 static void add_commands(struct gw_island_pool *pool)
 {
@@ -120,10 +132,11 @@ static void add_commands(struct gw_island_pool *pool)
 		struct gw_pool_waiter w = {.is = c->is};
 
 		w.is.waited_ns = now_ns - c->began_ns;
+		w.is.awaited = is_published(pool, &c->is) ? GW_AWAITS_ISLANDS : GW_AWAITS_TRAINER;
 		gw_waiters_add(&pool->waits.waiters, &w);
 		gw_waiter_judge(&w, &pool->fleet);
 		c->reason[0] = 0;
-		if (!w.verdict.is_met)
+		if (!w.verdict.is_met && w.is.awaited == GW_AWAITS_ISLANDS) /* The command sees a publication first. */
 			(void)snprintf(c->reason, sizeof c->reason, "%s; %s", w.verdict.cause, w.verdict.remedy);
 	}
 }
@@ -231,7 +244,8 @@ void gw_island_pool_note_command(struct gw_island_pool *pool, uint64_t who, cons
 	struct gw_pool_command *c;
 
 	reason[0] = 0;
-	if (waits_here)
+	/* A version that is not published needs no island yet. An adapter may have any base. */
+	if (waits_here && (m->awaited_adapter.n || m->awaited_version <= pool->news.newest))
 		pool->is_needed = 1;
 	pthread_mutex_lock(&pool->lock);
 	c = place_of(&pool->waits, who);

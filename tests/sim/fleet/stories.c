@@ -627,6 +627,80 @@ static void a_hold_on_the_last_engine_is_a_trouble(uint64_t seed)
 	world_end();
 }
 
+static struct gw_wait_verdict judge_pause(enum gw_awaited awaited)
+{
+	struct gw_pool_waiter it = {
+		.is = {.kind = GW_WAITER_PAUSE, .awaited = awaited, .count = 1, .version = GW_WAIT_NO_VERSION}};
+
+	gw_waiter_judge(&it, &w.fleet);
+	return it.verdict;
+}
+
+static bool says(struct gw_wait_verdict v, enum gw_outlook outlook, const char *cause, const char *remedy)
+{
+	return v.outlook == outlook && strstr(v.cause, cause) && strstr(v.remedy, remedy);
+}
+
+static void a_pause_names_the_island_that_holds_it_up(uint64_t seed)
+{
+	struct island *is = &w.islands[0];
+
+	serve_without_scaler(seed);
+	w.step_s = HOUR_S;
+	MUST(says(judge_pause(GW_AWAITS_REPLIES), GW_OUTLOOK_UNDER_WAY, "ended on the island eu-rollout-0", "/abort"));
+	MUST(says(judge_pause(GW_AWAITS_ABORT), GW_OUTLOOK_UNDER_WAY, "ended on the island eu-rollout-0", "log"));
+	is->target.is_out_of_touch = true;
+	MUST(says(judge_pause(GW_AWAITS_ABORT), GW_OUTLOOK_UNDER_WAY, "eu-rollout-0 does not answer", "network"));
+	MUST(says(judge_pause(GW_AWAITS_ISLANDS), GW_OUTLOOK_UNDER_WAY, "eu-rollout-0 does not answer", "network"));
+	is->hangs = true;
+	world_run(5);
+	MUST(says(judge_pause(GW_AWAITS_REPLIES), GW_OUTLOOK_STUCK, "eu-rollout-0 has the trouble engine_silent (an",
+		  "read the engine's log"));
+	MUST(world_stuck_wait() && world_stuck_wait()->is.kind == GW_WAITER_REQUESTS);
+	world_kill(is);
+	world_run(10);
+	MUST(says(judge_pause(GW_AWAITS_REPLIES), GW_OUTLOOK_STUCK, "eu-rollout-0 cannot be reached", "godwit up"));
+	world_end();
+}
+
+static void an_update_can_go_on_without_a_troubled_island(uint64_t seed)
+{
+	serve_without_scaler(seed);
+	w.islands[0].has_full_disk = true;
+	world_run(w.step_s + 5);
+	MUST(is_stuck_for("troubled", "free some space") && !is_stuck_for("troubled", "godwit drain"));
+	(void)world_add_island(1);
+	world_run(60);
+	MUST(is_stuck_for("troubled", "godwit drain"));
+	w.islands[0].is_drained = true;
+	world_run(5);
+	MUST(!w.update_began_s);
+	world_end();
+}
+
+static void a_look_at_the_demand_is_no_scaler(uint64_t seed)
+{
+	world_begin(seed, NO_SCALER, 0);
+	for (int asked = 1; asked <= 3; asked++) {
+		(void)gw_fleet_note_scaler(&w.fleet, nullptr, 0, 0, w.fleet.now_ns);
+		world_run(POLL_S);
+		MUST(!strcmp(judge_pause(GW_AWAITS_ISLANDS).reason, asked < 3 ? "no_island" : "scaling"));
+	}
+	world_end();
+}
+
+static void a_missing_precision_is_named(uint64_t seed)
+{
+	world_begin(seed, NO_SCALER, 1);
+	w.fleet.precision_names[1] = "fp8";
+	w.precisions = 1 << 1;
+	w.client_n = 1;
+	(void)world_add_island(0);
+	world_run(30);
+	MUST(world_stuck_wait() && says(world_stuck_wait()->verdict, GW_OUTLOOK_STUCK, "fp8", "--precision fp8"));
+	world_end();
+}
+
 static void a_person_causes_a_fault(void)
 {
 	struct island *is = &w.islands[gw_rng_below(&w.rng, 3)];
@@ -763,6 +837,10 @@ int main(void)
 		{"one precision", a_hold_has_one_precision},
 		{"a stopped engine", a_stopped_engine_is_a_trouble_until_one_starts},
 		{"the last engine is held", a_hold_on_the_last_engine_is_a_trouble},
+		{"a pause", a_pause_names_the_island_that_holds_it_up},
+		{"a troubled island", an_update_can_go_on_without_a_troubled_island},
+		{"a look at the demand", a_look_at_the_demand_is_no_scaler},
+		{"a missing precision", a_missing_precision_is_named},
 		{"every wait ends", every_wait_ends_or_is_a_trouble_whose_remedy_ends_it},
 		{"everything happens", everything_happens}};
 

@@ -65,6 +65,7 @@ void world_restart_engine(struct island *is)
 	while (is->is_connected && is->target.sent.first)
 		gw_routing_returned(w.routing, is->target.sent.first, 0);
 	is->loaded_s = w.now_s + w.boot_s / 2;
+	is->hangs = false;
 }
 
 struct island *world_add_island(unsigned number)
@@ -142,7 +143,7 @@ static enum gw_trouble obstacle_of(const struct island *is)
 		return GW_TROUBLE_DISK;
 	if (w.unloadable_version && is->version + 1 == w.unloadable_version && w.newest > is->version)
 		return GW_TROUBLE_FAILED;
-	return is->obstacle;
+	return is->hangs ? GW_TROUBLE_ENGINE_SILENT : is->obstacle;
 }
 
 static void tell_state(struct island *is, int is_loaded)
@@ -199,7 +200,7 @@ static void run_island(struct island *is)
 		    !is->has_no_engine;
 	if (is_loaded && (!is->has_full_disk || w.now_s == is->loaded_s))
 		follow_versions(is);
-	tell_state(is, is_loaded);
+	tell_state(is, is_loaded && !is->hangs);
 }
 
 /* --- scalers --- */
@@ -380,6 +381,11 @@ static void check_decision(const struct gw_routing_choice *d)
 	c->routed.tries = 1; /* The world does not limit how often a request loses its island. */
 }
 
+static bool is_at_hung_engine(const struct client *c)
+{
+	return c->is_asking && c->routed.target && ((const struct island *)c->routed.target)->hangs;
+}
+
 static void run_clients(void)
 {
 	struct gw_routing_choice d;
@@ -387,7 +393,7 @@ static void run_clients(void)
 	for (struct client *c = w.clients; c < w.clients + CLIENTS; c++) {
 		const unsigned number = (unsigned)(c - w.clients);
 
-		if (c->is_asking && c->routed.target && !--c->left_s) {
+		if (c->is_asking && c->routed.target && !is_at_hung_engine(c) && !--c->left_s) {
 			++*(c->routed.want.max == GW_WANT_ANY ? &w.replies : &w.evaluations);
 			gw_routing_end(w.routing, &c->routed);
 			c->is_asking = 0;
@@ -436,6 +442,8 @@ static void review_waits(void)
 	for (struct client *c = w.clients; c < w.clients + CLIENTS; c++)
 		if (c->is_asking && !c->routed.target)
 			unlisted += c->waited_s++ * SECOND_NS >= GW_WAIT_QUIET_NS;
+		else if (is_at_hung_engine(c))
+			unlisted += now_ns() - c->routed.sent_ns >= GW_WAIT_QUIET_NS;
 	for (const struct gw_pool_waiter *it = w.waiters.v; it < w.waiters.v + w.waiters.n; it++) {
 		unlisted -= it->is.kind == GW_WAITER_REFUSED ? 0 : it->is.count;
 		MUST(it->is.kind != GW_WAITER_UPDATE || !it->verdict.is_met);

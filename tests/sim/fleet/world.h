@@ -33,6 +33,7 @@ struct island {
 	uint64_t began_s, ends_s, loaded_s;
 	int is_connected, is_frozen;
 	bool has_no_engine, is_drained, has_full_disk; /* Each lasts until a story clears it. */
+	bool hangs;				       /* Its engine keeps its requests, and its gate has closed. */
 	bool is_busy;				       /* It serves its version, and is still working on the next. */
 	enum gw_trouble obstacle;		       /* that it reports besides */
 	uint8_t run;

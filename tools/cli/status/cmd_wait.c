@@ -15,6 +15,7 @@
 #include "base/num.h"
 #include "io/os/clock.h"
 #include "io/os/process/bar.h"
+#include "io/os/sockets/seqpacket.h"
 #include "report/record.h"
 #include "report/report.h"
 #include "report/waits.h"
@@ -29,6 +30,7 @@
 
 /* Every host answers each round, so rounds become rarer, and keep the pace of proto/HEALTH.md. */
 enum { ANSWER_MS = 60000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, QUIET_MS = 200, NAME = 65 };
+enum { OWN_ANSWER_MS = 1000, ROUND_MS = 4000 }; /* A daemon that works takes less, by itself and with all hosts. */
 #define REASON_FIRST_NS UINT64_C(5000000000)
 #define REASON_AGAIN_NS UINT64_C(60000000000)
 
@@ -36,6 +38,7 @@ struct island {
 	char name[2 * NAME];
 	int behind, is_out_of_service;
 	int has_loaded_adapter, refuses_adapter;
+	bool may_have_engine;
 	enum gw_condition condition; /* of its worst host */
 	enum gw_trouble obstacle;
 };
@@ -52,7 +55,7 @@ struct waiting {
 	struct args *a;
 	struct control c;
 	const char *adapter; /* or NULL */
-	int has_seen_adapter;
+	int has_seen_adapter, has_seen_version; /* of that adapter */
 	char subject[96];    /* the version in words */
 	uint64_t version, timeout_ns, began_ns;
 	double fraction;
@@ -65,10 +68,12 @@ struct waiting {
 	char refusal[GW_RECORD_ERROR_MAX + 2 * NAME]; /* of a host that cannot use the adapter */
 	struct gw_wr out_of_service; /* as in ctl_policy_states */
 	int is_outdated; /* the trainer's host has another run than this host knows as the newest */
+	bool has_pool, is_cut_off; /* of this host */
 	char behind[256], left_out[128];
 	uint64_t abandoned; /* the trainer's last version, if a rollback has abandoned the awaited one; or else 0 */
 	struct gw_wait_census census;
 	bool has_census;
+	bool has_daemon_answered, is_daemon_silent;
 	char pools_reason[GW_WAIT_SENTENCE_BYTES]; /* of this host's pool, or empty */
 	char said_reason[GW_WAIT_SENTENCE_BYTES];
 	uint64_t said_ns;
@@ -81,12 +86,6 @@ static uint64_t left_ms(const struct waiting *w)
 	return (w->timeout_ns - gw_min_u64(w->timeout_ns, gw_clock_mono_ns() - w->began_ns)) / 1000000;
 }
 
-/* --timeout 0 is one look. */
-static int patience_ms(const struct waiting *w)
-{
-	return (int)(w->timeout_ns ? gw_min_u64(left_ms(w), ANSWER_MS) : ANSWER_MS);
-}
-
 /* An adapter may have any base. */
 static int64_t base_version(const struct waiting *w)
 {
@@ -96,6 +95,62 @@ static int64_t base_version(const struct waiting *w)
 static bool is_published(const struct waiting *w)
 {
 	return w->policy[0] && (int64_t)w->newest >= base_version(w);
+}
+
+/* The pool knows more, such as what a scaler is doing. */
+static void find_reason(const struct waiting *w, char reason[GW_WAIT_SENTENCE_BYTES])
+{
+	struct gw_waiter waiter = {.kind = GW_WAITER_COMMAND, .count = 1, .version = w->version, .share = w->fraction};
+	struct gw_wait_verdict verdict;
+
+	if (w->is_daemon_silent)
+		waiter.awaited = GW_AWAITS_DAEMON;
+	else if ((!is_published(w) && !w->is_outdated) ||
+		 (w->adapter && !w->has_seen_version && !w->pools_reason[0] && w->census.counted[GW_CONDITION_UPDATING].n))
+		waiter.awaited = w->is_cut_off ? GW_AWAITS_TRAINERS_HOST : GW_AWAITS_TRAINER;
+	gw_wait_judge(&waiter, &w->census, &verdict);
+	if (w->pools_reason[0] && waiter.awaited == GW_AWAITS_ISLANDS)
+		memcpy(reason, w->pools_reason, GW_WAIT_SENTENCE_BYTES);
+	else
+		(void)snprintf(reason, GW_WAIT_SENTENCE_BYTES, "%s; %s", verdict.cause, verdict.remedy);
+	gw_report_clean(reason);
+}
+
+/* It is said after a few seconds, when it changes, every minute, and at the timeout. */
+static void say_reason(struct waiting *w)
+{
+	const uint64_t now_ns = gw_clock_mono_ns(), silent_ns = now_ns - gw_max_u64(w->said_ns, w->began_ns);
+	char reason[GW_WAIT_SENTENCE_BYTES];
+
+	if ((silent_ns < REASON_FIRST_NS && left_ms(w)) || (is_published(w) && !w->has_census && !w->is_daemon_silent))
+		return;
+	find_reason(w, reason);
+	if (!strcmp(reason, w->said_reason) && silent_ns < REASON_AGAIN_NS)
+		return;
+	memcpy(w->said_reason, reason, sizeof reason);
+	w->said_ns = now_ns;
+	progress_end();
+	(void)fprintf(stderr, "godwit: waiting for %s, because %s\n", w->subject, reason);
+}
+
+/* Outwaits a daemon that is frozen, and says so. --timeout 0 is one look. */
+static int await_answer(struct waiting *w, enum gw_msg_type type, uint64_t usual_ms, struct gw_msg *answer)
+{
+	const uint64_t asked_ns = gw_clock_mono_ns();
+
+	while (gw_seq_wait(w->c.fd, 0, w->timeout_ns ? (int)gw_min_u64(left_ms(w), PAUSE_MAX_MS) : PAUSE_MAX_MS) ==
+	       GW_ETIMEOUT) {
+		const uint64_t silent_ms = (gw_clock_mono_ns() - asked_ns) / 1000000;
+
+		w->is_daemon_silent |= silent_ms >= usual_ms || !w->has_daemon_answered;
+		if (w->timeout_ns ? !left_ms(w) : silent_ms >= ANSWER_MS)
+			return GW_EAGAIN;
+		if (w->timeout_ns && silent_ms >= usual_ms + GW_WAIT_QUIET_NS / 1000000)
+			say_reason(w);
+	}
+	w->has_daemon_answered = true;
+	w->is_daemon_silent = false;
+	return control_next(&w->c, type, 0, answer, &w->a->why);
 }
 
 /* No island will come to serve a version that a rollback has abandoned, and its trainer must not wait for ever. */
@@ -116,14 +171,16 @@ static int ask_policy(struct waiting *w)
 	size_t found = 0;
 	int err;
 
-	/* The pool starts an island for whoever goes on waiting. A version that is not published needs no island yet. */
-	if (is_published(w))
+	/* The pool lists whoever goes on waiting, and starts an island for them. */
+	if (w->policy[0])
 		q.u.ctl_policies = (struct gw_m_ctl_policies){.awaited = gw_text_of(w->policy),
 							      .waited_ns = gw_clock_mono_ns() - w->began_ns,
 							      .awaited_version = w->version,
 							      .awaited_adapter = gw_text_of(w->adapter ? w->adapter : ""),
 							      .awaited_ppm = (uint32_t)(w->fraction * 1e6)};
-	err = control_ask(&w->c, &q, GW_MSG_ctl_policy_states, patience_ms(w), &r, &w->a->why);
+	err = control_send(&w->c, &q, &w->a->why);
+	if (!err)
+		err = await_answer(w, GW_MSG_ctl_policy_states, OWN_ANSWER_MS, &r);
 	if (!err) {
 		found = gw_precisions_choose(&w->precisions, r.u.ctl_policy_states.policies.v,
 					     r.u.ctl_policy_states.policies.n, gw_text_of(asked), &s);
@@ -217,6 +274,7 @@ static uint64_t adapter_state(struct waiting *w, const struct gw_r_host_status *
 		if (r.err || gw_text_order(name, gw_text_of(w->adapter)))
 			continue;
 		w->has_seen_adapter = 1;
+		w->has_seen_version |= version >= w->version;
 		if (version >= w->version)
 			return state;
 	}
@@ -251,7 +309,7 @@ static enum gw_condition condition_of(const struct gw_r_host_status *h)
 		return GW_CONDITION_DISCONNECTED;
 	if (h->is_held && !gw_record_is_drained(h))
 		return GW_CONDITION_HELD;
-	if (h->ranks && h->served >= 0)
+	if (h->ranks && h->served >= 0 && !gw_record_is_engine_down(h))
 		otherwise = GW_CONDITION_UPDATING;
 	return gw_condition_of_host(h->prospect, gw_record_obstacle(h), otherwise);
 }
@@ -276,6 +334,10 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 	struct island fresh = {.condition = GW_CONDITION_UPDATING}, *it;
 
 	w->is_outdated |= h->state == GW_HOST_SEEDING && h->head >= 0 && memcmp(h->run, w->run, sizeof w->run) != 0;
+	if (!w->hosts) { /* This host comes first. */
+		w->has_pool = h->has_pool;
+		w->is_cut_off = h->trouble == GW_TROUBLE_CUT_OFF;
+	}
 	note_abandonment(w, h);
 	if (silent ? !h->island.n && !h->for_engines : !h->for_engines && !h->prospect)
 		return 0;
@@ -300,7 +362,9 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 	it->behind |= !serves(w, h);
 	if (w->adapter)
 		judge_adapter(w, it, h);
-	it->is_out_of_service = is_out_of_service(w, *name);
+	/* A host gets its gate from `godwit serve`, so the pool does not know one that has only joined. */
+	it->may_have_engine |= silent || h->ranks;
+	it->is_out_of_service = is_out_of_service(w, *name) || (w->has_pool && !it->may_have_engine);
 	if (serves(w, h))
 		return 0;
 	compare_progress(w, h);
@@ -364,7 +428,7 @@ static int ask_hosts(struct waiting *w)
 	w->census = (struct gw_wait_census){};
 	w->slowest.label[0] = 0;
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
-		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
+		err = await_answer(w, GW_MSG_ctl_hosts, ROUND_MS, &r);
 		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++, w->hosts++)
 			if (gw_precisions_adopt(&w->precisions, &r.u.ctl_hosts.hosts.v[i]))
 				err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
@@ -391,39 +455,6 @@ static int raise_floor(struct waiting *w)
 	return w->not_ready || w->adapter ? control_ask(&w->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &w->a->why) : 0;
 }
 
-/* The pool knows more, such as what a scaler is doing. */
-static void find_reason(const struct waiting *w, char reason[GW_WAIT_SENTENCE_BYTES])
-{
-	struct gw_waiter waiter = {.kind = GW_WAITER_COMMAND, .count = 1, .version = w->version, .share = w->fraction};
-	struct gw_wait_verdict verdict;
-
-	if ((!is_published(w) && !w->is_outdated) || (w->adapter && !w->has_seen_adapter && w->census.counted[GW_CONDITION_UPDATING].n))
-		waiter.awaited = GW_AWAITS_TRAINER;
-	gw_wait_judge(&waiter, &w->census, &verdict);
-	if (w->pools_reason[0] && waiter.awaited == GW_AWAITS_ISLANDS)
-		memcpy(reason, w->pools_reason, GW_WAIT_SENTENCE_BYTES);
-	else
-		(void)snprintf(reason, GW_WAIT_SENTENCE_BYTES, "%s; %s", verdict.cause, verdict.remedy);
-	gw_report_clean(reason);
-}
-
-/* It is said after a few seconds, when it changes, every minute, and at the timeout. */
-static void say_reason(struct waiting *w)
-{
-	const uint64_t now_ns = gw_clock_mono_ns(), silent_ns = now_ns - gw_max_u64(w->said_ns, w->began_ns);
-	char reason[GW_WAIT_SENTENCE_BYTES];
-
-	if ((silent_ns < REASON_FIRST_NS && left_ms(w)) || (is_published(w) && !w->has_census))
-		return;
-	find_reason(w, reason);
-	if (!strcmp(reason, w->said_reason) && silent_ns < REASON_AGAIN_NS)
-		return;
-	memcpy(w->said_reason, reason, sizeof reason);
-	w->said_ns = now_ns;
-	progress_end();
-	(void)fprintf(stderr, "godwit: waiting for %s, because %s\n", w->subject, reason);
-}
-
 /* The pool would otherwise list the wait for some seconds more. */
 static void withdraw_from_pool(struct waiting *w)
 {
@@ -440,7 +471,7 @@ static int until_met(struct waiting *w)
 
 		if (!err && w->policy[0])
 			err = ask_hosts(w);
-		if (err && err != GW_EAGAIN && (err != GW_ETIMEOUT || left_ms(w)))
+		if (err && err != GW_EAGAIN)
 			return err;
 		w->a->why.text[0] = 0;
 		if (w->serving && (double)w->serving / (double)w->islands >= w->fraction)
@@ -462,6 +493,7 @@ static int until_met(struct waiting *w)
 		if (!left_ms(w))
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
 					   "timed out: %zu of %zu islands serve %s%s%s", w->serving, w->islands, w->subject, w->left_out,
+					   w->is_daemon_silent ? "; this host's daemon does not answer" :
 					   w->policy[0] ? w->behind : "; this host knows no published version of the policy");
 		draw_progress(w);
 		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
@@ -504,6 +536,18 @@ static int show(const struct waiting *w, int met)
 	return 0;
 }
 
+/* A daemon that has stopped during the wait may be started again, as `godwit up` does to change its settings. */
+static bool await_stopped_daemon(struct waiting *w, int err)
+{
+	if (err != GW_EUNREACH || !w->has_daemon_answered || !left_ms(w))
+		return false;
+	w->is_daemon_silent = true;
+	w->a->why.text[0] = 0;
+	say_reason(w);
+	(void)poll(NULL, 0, (int)gw_min_u64(PAUSE_MAX_MS, left_ms(w)));
+	return true;
+}
+
 static int run(struct args *a)
 {
 	struct waiting w = {.a = a, .timeout_ns = UINT64_MAX, .began_ns = gw_clock_mono_ns()};
@@ -520,7 +564,8 @@ static int run(struct args *a)
 			control_close(&w.c);
 		}
 		progress_end();
-		if (!control_await_restart(arg_value(a, "run"), err, &deaths, left_ms(&w), &a->why))
+		if (!control_await_restart(arg_value(a, "run"), err, &deaths, left_ms(&w), &a->why) &&
+		    !await_stopped_daemon(&w, err))
 			break;
 	}
 	gw_map_free(&w.errors, free);
