@@ -413,9 +413,14 @@ static void leave(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_lea
 	gw_control_send(r->control, who, &out);
 }
 
-static void on_closed(void *rollout, uint64_t who)
+static void on_closed(void *requests, uint64_t who)
 {
-	gw_service_stay(rollout, who);
+	const struct gw_requests *r = requests;
+	char reason[GW_WAIT_SENTENCE_BYTES];
+
+	gw_service_stay(r->to.rollout, who);
+	if (r->to.island_pool) /* If it was `godwit wait`, it waits for nothing now. */
+		gw_island_pool_note_command(r->to.island_pool, who, &(struct gw_m_ctl_policies){}, reason);
 }
 
 /* --- life --- */
@@ -477,7 +482,7 @@ int gw_requests_new(struct gw_requests **out, const struct gw_requests_targets *
 void gw_requests_join(struct gw_requests *r, struct gw_control *control)
 {
 	r->control = control;
-	gw_control_on_close(control, on_closed, r->to.rollout);
+	gw_control_on_close(control, on_closed, r);
 }
 
 void gw_requests_free(struct gw_requests *r)

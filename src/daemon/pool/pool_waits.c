@@ -9,7 +9,7 @@
 #include "pool/json_text.h"
 #include "report/out.h"
 
-/* A round of `godwit wait` takes up to three seconds. One that is silent for longer has been killed. */
+/* A round of `godwit wait` takes up to three seconds. One that is silent for longer is frozen. */
 #define COMMAND_LASTS_NS UINT64_C(5000000000)
 
 /* --- calls --- */

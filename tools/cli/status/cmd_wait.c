@@ -455,15 +455,6 @@ static int raise_floor(struct waiting *w)
 	return w->not_ready || w->adapter ? control_ask(&w->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &w->a->why) : 0;
 }
 
-/* The pool would otherwise list the wait for some seconds more. */
-static void withdraw_from_pool(struct waiting *w)
-{
-	struct gw_msg q = {.type = GW_MSG_ctl_policies}, r;
-
-	if (gw_clock_mono_ns() - w->began_ns > GW_WAIT_QUIET_NS / 2)
-		(void)control_ask(&w->c, &q, GW_MSG_ctl_policy_states, PAUSE_MAX_MS, &r, &(struct gw_diag){""});
-}
-
 static int until_met(struct waiting *w)
 {
 	for (uint64_t pause_ms = PAUSE_FIRST_MS;; pause_ms = gw_min_u64(pause_ms * 3 / 2, PAUSE_MAX_MS)) {
@@ -560,7 +551,6 @@ static int run(struct args *a)
 	for (unsigned deaths = 0;;) {
 		if (!(err = control_open(&w.c, arg_value(a, "run"), &a->why))) {
 			err = until_met(&w);
-			withdraw_from_pool(&w);
 			control_close(&w.c);
 		}
 		progress_end();
