@@ -7,9 +7,10 @@
 GLIBC_RELEASE=2.28
 CONDA_GCC=">=15,<17" # The cross compiler for aarch64 may be a release behind.
 HARDENED_CFLAGS="-O2 -fstack-protector-strong -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2"
-CONDA_LIBRARIES="expat libsodium openssl=3 zlib zstd"
-# conda-forge's builds of these two need a newer libstdc++ than manylinux_2_28 allows, so they are compiled from Debian's sources.
-DEBIAN_SOURCES="curl zeromq3"
+CONDA_LIBRARIES="libsodium openssl=3 zlib zstd"
+# These are compiled from Debian's sources. conda-forge's curl and libzmq need a newer libstdc++ than manylinux_2_28 allows,
+# and some of its mirrors lack Expat's headers for aarch64.
+DEBIAN_SOURCES="curl expat zeromq3"
 # conda-forge has no inih. Debian's builds of these small libraries use nothing that is newer than glibc 2.17, which auditwheel
 # confirms for every wheel. Only the unit tests use check.
 DEBIAN_LIBRARIES="libinih1 libinih-dev libjansson4 libjansson-dev libxxhash0 libxxhash-dev libmsgpackc2 libmsgpack-dev \
@@ -46,7 +47,7 @@ record_origin() {
 add_conda_libraries() {
 	local conda=$1 prefix=$2 record package library
 	cp -a "$conda/env/include" "$prefix/"
-	cp -a "$conda"/env/lib/lib{crypto,expat,sodium,ssl,z,zstd}.so* "$conda/env/lib/pkgconfig" "$prefix/lib/"
+	cp -a "$conda"/env/lib/lib{crypto,sodium,ssl,z,zstd}.so* "$conda/env/lib/pkgconfig" "$prefix/lib/"
 	sed -i "s|/nonexistent|$prefix|g" "$prefix"/lib/pkgconfig/*.pc
 	for record in "$conda"/env/conda-meta/*.json; do
 		package=$(basename "$record" .json)
@@ -90,11 +91,14 @@ compile_library() {
 }
 
 add_compiled_libraries() {
-	local dir=$1 prefix=$2 arch=$3 curl name
+	local dir=$1 prefix=$2 arch=$3 curl expat name
 	private_apt "$dir" "$arch" source $DEBIAN_SOURCES >/dev/null
 	compile_library "$(realpath "$dir"/zeromq3-*/)" "$prefix" "$arch" libzmq --with-libsodium \
 		--disable-Werror --disable-drafts --disable-perf --disable-curve-keygen --disable-libbsd --disable-libunwind \
 		--without-docs
+	expat=$(realpath "$dir"/expat-*/expat)
+	ln -s ../debian "$expat/debian"
+	compile_library "$expat" "$prefix" "$arch" libexpat --without-{docbook,examples,tests,xmlwf}
 	curl=$(realpath "$dir"/curl-*/)
 	# Debian's last two patches are for its variants with other TLS libraries.
 	for name in 99_nss 90_gnutls; do

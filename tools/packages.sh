@@ -80,7 +80,7 @@ install_from_conda_forge() {
 				                            alternative_target_prefix="/nonexistent" if other else None))
 				os._exit(0)  # The client's threads can crash an interpreter that is shutting down.
 			END
-	fi || return
+	fi || { echo "cannot install these from conda-forge${platform:+ for $platform}: $2" >&2 && return 1; }
 	mkdir -p "$1/licenses"
 	find "$1/cache" -type d -path '*/info/licenses' -prune | while read -r info; do
 		cp -r "$info" "$1/licenses/$(basename "${info%/info/licenses}")" || exit
