@@ -14,7 +14,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import BUILD, GODWIT, TOP, User, apart, environment_for, in_order, main, series, wait_for
+from harness import BUILD, GODWIT, TOP, User, apart, environment_for, in_order, is_gone, main, series, wait_for
 
 VERSIONS = series("lr1e-6/bf16", 2)
 PUBLISH = ("up", "--publish", "tiny", "--advertise", "127.0.0.1")
@@ -209,9 +209,20 @@ def in_the_foreground() -> None:
         assert process.wait(60) == 0 and "No host" in user.run("down")
 
 
+def a_signal_just_after_the_fork_leaves_no_daemon() -> None:
+    """`down` could not find one that has no socket yet."""
+    with User() as user:
+        done = subprocess.run(["strace", "-o", user.home / "trace", "--trace=clone", "--inject=clone:signal=TERM:when=1", GODWIT,
+                               *PUBLISH], capture_output=True, text=True, timeout=60,
+                              env=user.env | {"ASAN_OPTIONS": "detect_leaks=0"})  # The leak check does not work under strace.
+        daemon = int(re.search(r"^clone.* = (\d+)", (user.home / "trace").read_text(), re.M)[1])
+        assert done.returncode and "interrupted" in done.stderr and is_gone(daemon), done
+
+
 def all_stories() -> None:
     in_order(three_commands_on_one_machine, the_user_takes_over_the_file, invitations_and_many_hosts, mistakes,
-             directories_behind_links, a_pool_beyond_loopback_gets_a_token, the_manual_moves_the_root_keys_offline, in_the_foreground)
+             directories_behind_links, a_pool_beyond_loopback_gets_a_token, the_manual_moves_the_root_keys_offline, in_the_foreground,
+             a_signal_just_after_the_fork_leaves_no_daemon)
 
 
 main(lambda: apart(all_stories))

@@ -346,15 +346,10 @@ static void on_signal(int signo)
  * has answered meanwhile. A command that ends in order keeps its own handlers, and only its second signal does so. */
 static int await_start(struct host *h, pid_t pid, int log, off_t from)
 {
-	const struct sigaction catch = {.sa_handler = on_signal}, *own = ending_is_caught() ? NULL : &catch;
-	struct sigaction old_int, old_term;
 	struct gw_diag ignored = {""};
 	bool has_ended = false;
 	int status = 0;
 
-	interrupted = 0;
-	(void)sigaction(SIGINT, own, &old_int);
-	(void)sigaction(SIGTERM, own, &old_term);
 	while (!interrupted && !ending_is_urgent()) {
 		has_ended = waitpid(pid, &status, WNOHANG) == pid;
 		if (has_ended ||
@@ -362,8 +357,6 @@ static int await_start(struct host *h, pid_t pid, int log, off_t from)
 			break;
 		(void)poll(NULL, 0, POLL_MS);
 	}
-	(void)sigaction(SIGINT, &old_int, NULL);
-	(void)sigaction(SIGTERM, &old_term, NULL);
 	if (has_ended)
 		return h->joins_only && !status ? 0 : report_failure(h, log, from, status);
 	if (!interrupted && !ending_is_urgent())
@@ -375,8 +368,10 @@ static int await_start(struct host *h, pid_t pid, int log, off_t from)
 
 static int start(struct host *h, const char *token)
 {
+	const struct sigaction catch = {.sa_handler = on_signal}, *own = ending_is_caught() ? NULL : &catch;
 	int log, err = daemon_open_log(h, &log);
 	char link[PATH_MAX], program[DIGEST_CHARS];
+	struct sigaction old_int, old_term;
 	off_t from;
 	pid_t pid;
 
@@ -384,6 +379,10 @@ static int start(struct host *h, const char *token)
 		return err;
 	from = lseek(log, 0, SEEK_END);
 	(void)fflush(NULL);
+	/* From the fork on, a signal must not leave a daemon that `down` cannot find, because it has no socket yet. */
+	interrupted = 0;
+	(void)sigaction(SIGINT, own, &old_int);
+	(void)sigaction(SIGTERM, own, &old_term);
 	pid = fork();
 	if (!pid)
 		become_daemon(h, log, token);
@@ -391,6 +390,8 @@ static int start(struct host *h, const char *token)
 		(void)gw_publish_link(h->a->fs, describe_program(h, program), host_path(link, h->dir, "program"), NULL);
 	err = pid < 0 ? gw_diag_set(&h->a->why, GW_ENOMEM, "cannot start a process: %s", strerror(errno))
 		      : await_start(h, pid, log, from);
+	(void)sigaction(SIGINT, &old_int, NULL);
+	(void)sigaction(SIGTERM, &old_term, NULL);
 	(void)close(log);
 	return err;
 }
