@@ -11,15 +11,17 @@ from harness import Failed
 from harness.unsynced import HANGS
 
 
-def lose_next_version(fleet, trainer) -> None:
-    """Some versions are synced before they are announced, such as those of a run with adapters. Then nothing is lost."""
+def lose_next_version(fleet, trainer) -> bool:
+    """Returns False if the version was synced before it was announced, as in a run with adapters. Then nothing is lost."""
     trainer.train(3)
     words = "seed", "publish", trainer.prepare("directories"), "--version", len(trainer.history) - 1
     fleet.syncs.set(HANGS)
     with subprocess.Popen([trainer.machine.godwit, *map(str, words)], env=trainer.machine.env) as command:
         until("a patch waits for its sync", lambda: fleet.syncs.was_met() or command.poll() is not None)
         command.kill()  # It would publish the version again.
+    is_unsynced = fleet.syncs.was_met()
     fleet.lose_power(0, lambda: True)
+    return is_unsynced
 
 
 def start_after_loss(fleet, trainer, clients, islands) -> None:
@@ -32,10 +34,10 @@ def start_after_loss(fleet, trainer, clients, islands) -> None:
     for host in islands:
         if host.is_present:
             host.leave()
-    lose_next_version(fleet, trainer)
+    is_lost = lose_next_version(fleet, trainer)
     status = trainer.insist("seed status", lambda _: trainer.statuses())[0]
     print(f"after the power failure, the newest version is {status['version']}: {status['last_error']}")
-    if status["version"] != trainer.record.newest[1] and "mirror" not in fleet.options:
+    if is_lost and status["version"] != trainer.record.newest[1] and "mirror" not in fleet.options:
         raise Failed(f"the power failure has not taken the version: {status}")
     for host in islands:
         host.start()
