@@ -104,12 +104,32 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;
 }
 
+/* A starting engine is only a note, which would hide the host's other troubles. With their words it is a trouble again.
+ * It may not take versions yet, and askers find the pool's stuck waits themselves. */
+static void look_behind_start(const struct gw_node *n, size_t i, const struct gw_board_policy *p,
+			      const struct gw_r_host_status *r, char words[WORDS])
+{
+	struct gw_r_host_status rest = *r;
+	char more[WORDS] = "";
+	enum gw_trouble t;
+
+	rest.trouble = GW_TROUBLE_NONE;
+	t = find(n, i, p, &rest, more);
+	if (t == GW_TROUBLE_NOT_APPLIED || t == GW_TROUBLE_FALLING_BEHIND || t == GW_TROUBLE_NO_ISLAND)
+		return;
+	if (gw_trouble_is_unhealthy(t))
+		(void)snprintf(words, WORDS, "the engine is starting, and %s%s%.*s", gw_trouble_what(t), more[0] ? ": " : "",
+			       GW_RECORD_ERROR_MAX, more);
+}
+
 void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_policy *p, struct gw_r_host_status *r,
 		     char room[GW_RECORD_ERROR_MAX + 1])
 {
 	char words[WORDS] = "";
 
 	r->trouble = (uint8_t)find(n, i, p, r, words);
+	if (r->trouble == GW_TROUBLE_ENGINE_SILENT && gw_record_trouble(r) == GW_TROUBLE_NO_ENGINE)
+		look_behind_start(n, i, p, r, words);
 	/* What is wrong now comes first, and `serve` goes by the note about a reload. */
 	if (r->crashes && r->crash_age_s < GW_CRASH_UNHEALTHY_S && !gw_trouble_is_unhealthy(r->trouble) &&
 	    r->trouble != GW_TROUBLE_RELOADS && (r->trouble || !r->last_error.n)) {

@@ -254,6 +254,15 @@ static void add_silence(struct gw_rollout *i, struct engines *all)
 	}
 }
 
+/* The text of a start makes a note of engine_silent, so it must not hide what that trouble outranks. */
+static bool only_starts(const struct gw_rollout *i, const struct engines *all, int adapter_refused)
+{
+	struct engines rest = *all;
+
+	rest.silent = 0;
+	return all->starting == all->silent && !gw_trouble_is_unhealthy(trouble_of(i, &rest, adapter_refused));
+}
+
 static enum gw_prospect prospect_of(struct gw_rollout *i, const struct engines *all)
 {
 	/* `godwit serve` asks several times a second, except while it waits for an engine to end. */
@@ -274,6 +283,7 @@ static void report_served(struct gw_rollout *i)
 	char refusal[GW_RECORD_ERROR_MAX];
 	struct gw_wr adapters;
 	const char *notice;
+	int adapter_refused;
 
 	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
 		add_engine(&all, &i->e[k]);
@@ -289,11 +299,12 @@ static void report_served(struct gw_rollout *i)
 	if (!all.error[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_island_view(i->island).error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
-	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters, refusal));
+	adapter_refused = gw_adapters_pack(i->adapters, &adapters, refusal);
+	all.s.trouble = (uint8_t)trouble_of(i, &all, adapter_refused);
 	all.s.loads_adapters = gw_adapters_have_engines(i->adapters) != 0;
 	if (!all.error[0] && all.s.trouble == GW_TROUBLE_ADAPTER)
 		(void)gw_utf8_clean(all.error, sizeof all.error, refusal);
-	if (all.s.trouble == GW_TROUBLE_ENGINE_SILENT && all.starting == all.silent && !all.has_failed)
+	if (all.s.trouble == GW_TROUBLE_ENGINE_SILENT && only_starts(i, &all, adapter_refused))
 		(void)gw_utf8_clean(all.error, sizeof all.error, GW_ENGINE_STARTING_TEXT);
 	if (all.s.trouble == GW_TROUBLE_ENGINE_BUSY)
 		(void)gw_utf8_clean(all.error, sizeof all.error, GW_ENGINE_BUSY_TEXT);

@@ -153,6 +153,29 @@ static const struct gw_action *health(const struct bench *b)
 	return NULL;
 }
 
+START_TEST(a_starting_engine_hides_no_trouble)
+{
+	const struct gw_r_host_status said = {.policy = {"p", 1},
+					      .trouble = GW_TROUBLE_ENGINE_SILENT,
+					      .last_error = gw_text_of(GW_ENGINE_STARTING_TEXT)};
+	struct gw_r_host_status out[GW_NODE_POLICIES_MAX];
+	struct gw_arena a;
+	struct bench b;
+
+	begin(&b, 2);
+	gw_arena_init(&a, 1 << 20);
+	ck_assert_int_eq(gw_node_report(b.n, &said), 0);
+	ck_assert_uint_eq(gw_node_status(b.n, 1, &a, out), 1);
+	ck_assert_int_eq(gw_record_trouble(out), GW_TROUBLE_NO_ENGINE);
+	gw_node_report_disk(b.n, GW_ENOSPACE);
+	ck_assert_uint_eq(gw_node_status(b.n, 1, &a, out), 1);
+	ck_assert(gw_trouble_is_unhealthy(gw_record_trouble(out)) && gw_record_is_engine_down(out));
+	ck_assert_ptr_nonnull(memmem(out->last_error.p, out->last_error.n, "cannot write to disk", 20));
+	gw_arena_reset(&a);
+	end(&b);
+}
+END_TEST
+
 START_TEST(a_host_says_what_was_reported)
 {
 	struct gw_r_host_status said = {.policy = {"p", 1},
@@ -554,6 +577,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_link_in_use_is_not_given_up);
 	tcase_add_test(t, states_have_names);
 	tcase_add_test(t, a_host_says_what_was_reported);
+	tcase_add_test(t, a_starting_engine_hides_no_trouble);
 	tcase_add_test(t, a_crash_is_a_trouble_for_ten_minutes_and_is_counted_for_a_day);
 	tcase_add_test(t, traffic_is_counted_by_region);
 	tcase_add_test(t, a_question_goes_on_once_and_answers_go_back);
