@@ -154,6 +154,8 @@ enum gw_condition gw_target_reply_condition(const struct gw_target *t)
 		return GW_CONDITION_SILENT;
 	if (!t->rules.takes_requests && (gw_trouble_is_engine_down(t->obstacle) || t->obstacle == GW_TROUBLE_POISONED))
 		return GW_CONDITION_TROUBLED;
+	if (t->is_ejected && t->record.is_silent && !t->is_down) /* Its engine may be in a long step. */
+		return GW_CONDITION_SILENT;
 	return t->is_ejected || t->is_down ? GW_CONDITION_FAILING : GW_CONDITION_SERVES;
 }
 

@@ -97,7 +97,7 @@ class Story(Fleet):
         for host in self.islands:
             host.call("drain")
         said: list[str] = []
-        command = threading.Thread(target=lambda: said.append(self.trainer.command("wait", "--version", 1).stderr))
+        command = threading.Thread(target=lambda: said.append(self.trainer.command("wait", "--version", 1, "--timeout", 120).stderr))
         command.start()
         assert "`godwit drain --undo`" in self.await_wait("command", "stuck", "drained")["text"]
         self.wait("the command has waited long enough to say why", 60, lambda: self.waits()[0]["seconds"] > 8, every=0.2)
@@ -135,7 +135,8 @@ class Story(Fleet):
         host = self.wait("an engine has the request", 60, lambda: next(
             (host for host, engine in self.scripted.items() if any(line.startswith("took 7") for line in engine.lines())), None))
         pause = Asked(self.port, b"{}", path="/pause?mode=wait", timeout=120)
-        unknown = subprocess.Popen([self.tools.godwit, "wait", "--adapter", "none", "--version", "1", "--run", self.trainer.sockets])
+        unknown = subprocess.Popen([self.tools.godwit, "wait", "--adapter", "none", "--version", "1", "--timeout", "120",
+                                    "--run", self.trainer.sockets])
         self.at_end.callback(unknown.kill)
         self.scripted[host].tell("route /health 503")
         self.await_wait("command", "under_way", "unpublished")

@@ -44,7 +44,7 @@ static struct gw_pool_waiter waiter_of_call(const struct gw_pool_call *call)
 
 	if (call->update)
 		describe_update(call->update, &w);
-	else if (call->pauses || call->aborts)
+	else if (call->pauses)
 		w.is.awaited = call->aborts ? GW_AWAITS_ABORT : GW_AWAITS_REPLIES;
 	else if (call->errands || !call->probed_ns)
 		w.is.awaited = GW_AWAITS_ANSWER;
@@ -245,7 +245,7 @@ void gw_island_pool_note_command(struct gw_island_pool *pool, uint64_t who, cons
 
 	reason[0] = 0;
 	/* A version that is not published needs no island yet. An adapter may have any base. */
-	if (waits_here && (m->awaited_adapter.n || m->awaited_version <= pool->news.newest))
+	if (waits_here && pool->news.any_newest && (m->awaited_adapter.n || m->awaited_version <= pool->news.newest))
 		pool->is_needed = 1;
 	pthread_mutex_lock(&pool->lock);
 	c = place_of(&pool->waits, who);

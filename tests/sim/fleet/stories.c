@@ -649,6 +649,9 @@ static void a_pause_names_the_island_that_holds_it_up(uint64_t seed)
 	w.step_s = HOUR_S;
 	MUST(says(judge_pause(GW_AWAITS_REPLIES), GW_OUTLOOK_UNDER_WAY, "ended on the island eu-rollout-0", "/abort"));
 	MUST(says(judge_pause(GW_AWAITS_ABORT), GW_OUTLOOK_UNDER_WAY, "ended on the island eu-rollout-0", "log"));
+	is->target.is_ejected = is->target.record.is_silent = true; /* as in a long step */
+	MUST(says(judge_pause(GW_AWAITS_REPLIES), GW_OUTLOOK_UNDER_WAY, "eu-rollout-0 does not answer", "network"));
+	is->target.is_ejected = is->target.record.is_silent = false;
 	is->target.is_out_of_touch = true;
 	MUST(says(judge_pause(GW_AWAITS_ABORT), GW_OUTLOOK_UNDER_WAY, "eu-rollout-0 does not answer", "network"));
 	MUST(says(judge_pause(GW_AWAITS_ISLANDS), GW_OUTLOOK_UNDER_WAY, "eu-rollout-0 does not answer", "network"));

@@ -363,7 +363,8 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 	if (w->adapter)
 		judge_adapter(w, it, h);
 	/* A host gets its gate from `godwit serve`, so the pool does not know one that has only joined. */
-	it->may_have_engine |= silent || h->ranks;
+	it->may_have_engine |= silent || h->ranks || h->trouble == GW_TROUBLE_RELOADS || h->trouble == GW_TROUBLE_ENGINE_BUSY ||
+			       h->trouble == GW_TROUBLE_ENGINE_GONE;
 	it->is_out_of_service = is_out_of_service(w, *name) || (w->has_pool && !it->may_have_engine);
 	if (serves(w, h))
 		return 0;
@@ -528,12 +529,18 @@ static int show(const struct waiting *w, int met)
 }
 
 /* A daemon that has stopped during the wait may be started again, as `godwit up` does to change its settings. */
-static bool await_stopped_daemon(struct waiting *w, int err)
+static bool await_stopped_daemon(struct waiting *w, int *err)
 {
-	if (err != GW_EUNREACH || !w->has_daemon_answered || !left_ms(w))
+	if (*err != GW_EUNREACH || !w->has_daemon_answered)
 		return false;
+	if (!w->is_daemon_silent)
+		(void)fprintf(stderr, "godwit: %s\n", w->a->why.text);
 	w->is_daemon_silent = true;
 	w->a->why.text[0] = 0;
+	if (!left_ms(w)) {
+		*err = gw_diag_set(&w->a->why, GW_ENOTREADY, "timed out: this host's daemon does not answer");
+		return false;
+	}
 	say_reason(w);
 	(void)poll(NULL, 0, (int)gw_min_u64(PAUSE_MAX_MS, left_ms(w)));
 	return true;
@@ -555,7 +562,7 @@ static int run(struct args *a)
 		}
 		progress_end();
 		if (!control_await_restart(arg_value(a, "run"), err, &deaths, left_ms(&w), &a->why) &&
-		    !await_stopped_daemon(&w, err))
+		    !await_stopped_daemon(&w, &err))
 			break;
 	}
 	gw_map_free(&w.errors, free);
