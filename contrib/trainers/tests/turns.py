@@ -238,7 +238,8 @@ def verl(run: Run) -> Any:
     import_external_libs("godwit_trainers.verl")
     with hydra.initialize_config_module("verl.trainer.config", version_base=None):
         config = hydra.compose("ppo_trainer", [
-            "trainer.v1.trainer_mode=separate_async", "actor_rollout_ref.hybrid_engine=False", f"actor_rollout_ref.model.path={run.model}",
+            "trainer.v1.trainer_mode=separate_async", "actor_rollout_ref.hybrid_engine=False",
+            f"actor_rollout_ref.model.path={run.model}",
             *(f"+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit.{key}={value}"
               for key, value in (run.publisher | {"pool": run.url}).items()),
             *(f"actor_rollout_ref.rollout.{setting}" for setting in (

@@ -152,7 +152,7 @@ static int uncover(const char *path, int fd)
 static int hide_by_mounts(const struct hiding *h)
 {
 	char here[PATH_MAX];
-	int fds[KEPT_MAX], n = 0;
+	int fds[KEPT_MAX] = {}, n = 0;
 	const char *path;
 	json_t *unused;
 
