@@ -32,6 +32,7 @@ bench-demand: tests/sim/demand/bench
 
 check_PROGRAMS += tests/sim/fleet_test
 tests_sim_fleet_test_SOURCES = tests/sim/fleet/holds.c tests/sim/fleet/holds.h tests/sim/fleet/stories.c \
+	tests/sim/fleet/waits.c tests/sim/fleet/waits.h \
 	tests/sim/fleet/world.c tests/sim/fleet/world.h tests/sim/stories.c tests/sim/stories.h
 tests_sim_fleet_test_LDADD = libgw_pool.la libgw_report.la libgw_gate.la libgw_weights.la libgw_base.la
 
