@@ -35,9 +35,12 @@ static void tell(struct gw_gate *g)
 	if (c->silent == ev.silent)
 		return;
 	c->silent = ev.silent;
-	if (ev.silent && !c->machine.has_answered)
+	if (ev.silent && !c->machine.has_answered) {
 		c->starting_ns = gw_clock_mono_ns();
-	gw_log(events[c->machine.state], "engine", g->cfg.engine, NULL);
+		GW_LOG(engine_starting, "engine", g->cfg.engine, NULL);
+	} else {
+		gw_log(events[c->machine.state], "engine", g->cfg.engine, NULL);
+	}
 	gw_gate_tell(g, &ev);
 	if (!ev.silent) /* Only now, so that no other thread sees a silence without its excuse. */
 		c->starting_ns = 0;
