@@ -147,6 +147,20 @@ static int have_publishers_left(const struct gw_roster *roster)
 	return has_any;
 }
 
+static void mark_cut_off(struct gw_r_host_status *r)
+{
+	const bool is_starting = gw_record_is_engine_down(r) && gw_record_trouble(r) == GW_TROUBLE_NO_ENGINE;
+
+	if (gw_trouble_is_unhealthy(r->trouble) && !is_starting)
+		return;
+	if (is_starting) { /* Only the code that is replaced here has told askers that the host does not serve. */
+		r->state = GW_HOST_WAITING;
+		r->served = -1;
+	}
+	r->trouble = GW_TROUBLE_CUT_OFF;
+	r->last_error = gw_text_of("");
+}
+
 /* Names are those of the signed member record, whatever the answer says. */
 static void list(const struct gw_node *n, const struct gw_query *q, const struct gw_roster_entry *e,
 		 struct gw_r_host_status r, struct gw_m_status_reply *reply, struct gw_actions *out)
@@ -155,11 +169,8 @@ static void list(const struct gw_node *n, const struct gw_query *q, const struct
 	char words[GW_RECORD_ERROR_MAX + 1];
 
 	gw_trouble_mark_clone(n, e->host, &r, words);
-	if (e->host == GW_HOST_SELF && r.for_engines && !gw_trouble_is_unhealthy(r.trouble) &&
-	    have_publishers_left(gw_mesh_roster(n->mesh))) {
-		r.trouble = GW_TROUBLE_CUT_OFF;
-		r.last_error = gw_text_of("");
-	}
+	if (e->host == GW_HOST_SELF && r.for_engines && have_publishers_left(gw_mesh_roster(n->mesh)))
+		mark_cut_off(&r);
 	gw_status_name(&r, e->record);
 	r.linked = e->linked;
 	r.rtt_ns = g ? g->rtt_ns : 0;
