@@ -2,8 +2,9 @@
  * What happens to a machine, for one process that loads this first (LD_PRELOAD): its clock jumps and its disk is full, as the file
  * named by GW_FAULTS says at that moment: 8 bytes, ns that the clock is ahead; 8 bytes, 1 while the disk is full, and 2 while it hangs.
  * With 3 only the syncs of stored objects' data hang, and with 4 they fail.
- * In 8 more bytes for each it notes that the process has met it. With GW_FULL_PATH the disk is full only for new files and folders
- * that have those letters in their path. With GW_FULL_BYTES it is full only for what is written beyond that offset of a file.
+ * In 8 more bytes for each it notes that the process has met it. Another 8 may give the ns that the monotonic clock is ahead.
+ * With GW_FULL_PATH the disk is full only for new files and folders that have those letters in their path. With GW_FULL_BYTES it is
+ * full only for what is written beyond that offset of a file.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -21,7 +22,7 @@
 enum { SYNC_HANGS = 3, SYNC_FAILS };
 
 struct faults {
-	volatile int64_t ahead_ns, full, met_clock, met_full;
+	volatile int64_t ahead_ns, full, met_clock, met_full, monotonic_ahead_ns;
 };
 
 static struct faults *now(void)
@@ -55,13 +56,13 @@ static int full(const char *path)
 
 int clock_gettime(clockid_t id, struct timespec *t)
 {
-	int64_t ns;
+	int64_t ns = id == CLOCK_REALTIME ? now()->ahead_ns : id == CLOCK_MONOTONIC ? now()->monotonic_ahead_ns : 0;
 
 	if (syscall(SYS_clock_gettime, id, t))
 		return -1;
-	if (id == CLOCK_REALTIME && now()->ahead_ns) {
+	if (ns) {
 		now()->met_clock = 1;
-		ns = (int64_t)t->tv_sec * 1000000000 + t->tv_nsec + now()->ahead_ns;
+		ns += (int64_t)t->tv_sec * 1000000000 + t->tv_nsec;
 		t->tv_sec = ns / 1000000000;
 		t->tv_nsec = ns % 1000000000;
 	}

@@ -25,7 +25,7 @@ from messages_ref import read_table, unpack
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
 RUN, SERVING, POISONED, SILENT, ENGINE_SILENT = b"r" * 16, 4, 6, 2, 20
 SEEDING, SUSPECT, DOWN, CRASHED = 7, 8, 3, 31
-ENGINE_GONE, DRAINING, NO_ENGINE, ENGINE_BUSY = 12, 16, 17, 50
+ENGINE_GONE, RELOADS, DRAINING, NO_ENGINE, ENGINE_BUSY = 12, 14, 16, 17, 50
 QUEUED, STARTING, SERVES, HELD, STUCK = 0, 1, 3, 4, 5
 HAS_SERVED, CONNECTED, FAILS = 2, 4, 8
 HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
@@ -156,6 +156,11 @@ def verdicts(d: Daemon) -> None:
         d.says(5, *look)
     d.has([host(0, draining=True)])
     d.says(5, *look)
+    for trouble, status in (NO_ENGINE, 0), (RELOADS, 5), (ENGINE_BUSY, 5), (ENGINE_GONE, 5):
+        d.has([host(0, has_pool=True), host(1, trouble=trouble, served=-1, ranks=0)])  # The pool does not know a host without a gate.
+        assert json.loads(d.says(status, *look))["not_in_pool"] == (trouble == NO_ENGINE)
+    d.has([])  # The daemon goes away after it was asked.
+    assert "timed out: this host's daemon does not answer" in godwit(*look, "--run", d.run, ok=(5,)).stderr
     d.has([host(0), hostile(1)])
     assert "to do:" in d.says(4, "health") and "漢字" in d.says(0, "ledger", "--all")
     assert "漢字" in d.says(0, "wait", "--version", "7", "--fraction", "0.5")

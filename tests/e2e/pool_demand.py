@@ -42,6 +42,10 @@ class Story(Fleet):
             assert self.report(step_seconds=step, waited_seconds=waited) == 400, (step, waited)
         assert self.get("/health").status == 503 and self.metric("wanted_islands") == 0
 
+    def a_wait_before_the_first_version_needs_no_island(self):
+        assert "has not been published" in self.trainer.command("wait", "--version", 0, "--timeout", "2s", ok=(5,)).stderr
+        assert self.metric("wanted_islands") == 0
+
     def without_a_scaler_requests_wait_for_pool_wait(self):
         assert ask(self.port, body_of("a")).status == 503
 
@@ -112,7 +116,8 @@ class Story(Fleet):
 
 def test():
     with Story() as s:
-        in_order(s.bad_input_is_refused, s.without_a_scaler_requests_wait_for_pool_wait, s.requests_and_calls_wait_for_a_wanted_island,
+        in_order(s.bad_input_is_refused, s.a_wait_before_the_first_version_needs_no_island,
+                 s.without_a_scaler_requests_wait_for_pool_wait, s.requests_and_calls_wait_for_a_wanted_island,
                  s.load_is_divided_among_clusters, s.an_idle_fleet_goes_to_zero, s.an_evaluation_needs_only_its_held_island,
                  s.a_new_version_needs_islands, s.a_restarted_pool_wants_what_it_wanted,
                  s.a_pool_without_its_table_first_finds_its_islands)

@@ -16,13 +16,16 @@ from unittest import mock
 
 import numpy as np
 from browser import Browser
-from harness import TOP, Asked, Fleet, Json, ask, body_of, free_port, hosts_of, in_order, main, write
+from harness import BUILD, TOP, Asked, Fleet, Host, Json, ask, body_of, free_port, hosts_of, in_order, main, write
 from harness.publishing import Weights
 
 sys.path[:0] = [str(TOP / "contrib/python"), str(TOP / "contrib/trainers")]
 
 from godwit import Publisher
 from godwit_trainers.waiting import explained
+
+DISK, MONOTONIC_CLOCK = 8, 32  # offsets in the file of faults.c
+WORKS, HANGS = 0, 2
 
 
 class Story(Fleet):
@@ -31,6 +34,10 @@ class Story(Fleet):
         self.a, self.b = self.add_gated("a", health="200ms"), self.add_gated("b", health="200ms")
         self.add_pool(root=str(self.root), update_share="100")
         self.trainer.set("monitor", listen=self.trainer.monitor)
+        for host in self.trainer, self.a:
+            (host.dir / "faults").write_bytes(bytes(40))
+            host.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={host.dir / 'faults'}",
+                           "GW_FULL_PATH=slots/.pool."]
         self.start_trainer()
         self.version = 0
         self.trainer.call("seed", "publish", write(self.root / "v0", 0))
@@ -57,6 +64,17 @@ class Story(Fleet):
 
     def await_calm(self) -> None:
         self.wait("nothing waits", 60, lambda: not self.waits() and self.trainer.json("health", ok=(0, 4, 8))["healthy"], every=0.2)
+
+    def set_fault(self, host: Host, offset: int, value: int) -> None:
+        with (host.dir / "faults").open("r+b") as file:
+            file.seek(offset)
+            file.write(value.to_bytes(8, "little"))
+
+    def start_engine_without_server(self) -> None:
+        self.scripted.pop(self.a).stop()
+        self.start_scripted(self.a, port=free_port())  # It attaches, and nothing listens where its gate asks.
+        self.wait("the engine has attached", 60, lambda: "its HTTP server has yet to answer" in (
+            hosts_of(self.trainer.json("health", ok=(0, 4, 8)))["a"]["last_error"] or ""), every=0.2)
 
     # The steps, in order.
 
@@ -115,10 +133,8 @@ class Story(Fleet):
         assert ask(self.port, b"{}", path="/resume").status == 200 and request.reply().status == 200
 
     def an_engine_that_is_starting_is_no_trouble(self) -> None:
-        self.scripted.pop(self.a).stop()
-        self.start_scripted(self.a, port=free_port())  # It attaches, and nothing listens where its gate asks.
-        self.wait("the engine has attached", 60, lambda: "its HTTP server has yet to answer" in (
-            hosts_of(self.trainer.json("health", ok=(0, 4, 8)))["a"]["last_error"] or ""), every=0.2)
+        self.start_engine_without_server()
+        self.a.await_log("engine_starting")
         said = self.trainer.call("health")
         print(said)
         assert "1 serving the newest version" in said and "none in trouble" in said
@@ -134,6 +150,7 @@ class Story(Fleet):
         request = Asked(self.port, body_of("id=7 hold=1", 3), timeout=120)
         host = self.wait("an engine has the request", 60, lambda: next(
             (host for host, engine in self.scripted.items() if any(line.startswith("took 7") for line in engine.lines())), None))
+        self.set_fault(self.trainer, DISK, HANGS)
         pause = Asked(self.port, b"{}", path="/pause?mode=wait", timeout=120)
         unknown = subprocess.Popen([self.tools.godwit, "wait", "--adapter", "none", "--version", "1", "--timeout", "120",
                                     "--run", self.trainer.sockets])
@@ -143,9 +160,12 @@ class Story(Fleet):
         for waiter in "requests", "pause":
             text = self.await_wait(waiter, "stuck", "troubled")["text"]
             assert f"the island {host.island} has the trouble engine_silent" in text and "read the engine's log" in text, text
+        before_saving = self.await_wait("pause", "stuck", "troubled")["seconds"]
         for engine in self.scripted.values():
             engine.tell("route /health 200")
             engine.tell("holds 0")
+        assert self.await_wait("pause", "under_way", "disk")["seconds"] >= before_saving + 3, "the disk was blamed for the request"
+        self.set_fault(self.trainer, DISK, WORKS)
         assert request.reply().status == 200 and pause.reply().status == 200
         assert ask(self.port, b"{}", path="/resume").status == 200
         unknown.kill()
@@ -191,6 +211,22 @@ class Story(Fleet):
         assert reply.status == 400 and "its run has been replaced" in reply.json()["message"], reply
         self.await_calm()
 
+    def an_island_says_that_the_trainers_host_has_gone(self) -> None:
+        self.a.call("drain", "--undo")
+        self.trainer.call("wait", "--version", 0)
+        self.start_engine_without_server()
+        self.trainer.stop()
+        for asker in self.islands:
+            self.wait("`godwit wait` says so", 60, lambda asker=asker: "start the trainer's host" in asker.command(
+                "wait", "--version", 9, "--timeout", 0, ok=(5,)).stderr, every=0.2)
+        assert self.a.json("wait", "--version", 0, "--timeout", 0, ok=(5,))["serving"] == 0
+        assert "1 starting" in self.a.call("health", ok=(4,))
+
+    def a_start_that_takes_too_long_is_a_trouble(self) -> None:
+        self.set_fault(self.a, MONOTONIC_CLOCK, 600 * 10**9)
+        self.wait("the engine is silent", 60, lambda: "engine_silent" in self.a.call("health", ok=(4,)), every=0.2)
+        self.trainer.start()
+
     def a_rank_says_which_other_it_waits_for(self) -> None:
         base = Weights({"a": ("F32", (4,)), "b": ("F32", (4,))}).save(self.root / "ranks")
         ranks = [Publisher("ranks", checkpoint=base, daemon=self.trainer.sockets, rank=rank, ranks=2, job="one") for rank in range(2)]
@@ -211,18 +247,13 @@ class Story(Fleet):
             try:
                 done = executor.submit(publisher.publish, {name: np.zeros(4, "f4") for name in "ab"})
                 self.wait("the rank names its daemon", 60, lambda: any("not down or frozen" in line for line in self.trainers_log))
-                said = self.a.command("wait", "--version", 0, "--timeout", "500ms", ok=(5,)).stderr  # Its round is cut short.
+                said = self.b.command("wait", "--version", 0, "--timeout", "500ms", ok=(5,)).stderr  # Its round is cut short.
                 assert "there is no island" not in said, said
                 said = self.trainer.command("wait", "--version", 0, "--timeout", "200ms", ok=(5,)).stderr
                 assert "because this host's daemon does not answer" in said, said
             finally:
                 self.trainer.process.send(signal.SIGCONT)
             assert done.result().version == 2
-
-    def an_island_says_that_the_trainers_host_has_gone(self) -> None:
-        self.trainer.stop()
-        self.wait("`godwit wait` says so", 60, lambda: "start the trainer's host" in self.a.command(
-            "wait", "--version", 9, "--timeout", 0, ok=(5,)).stderr, every=0.2)
 
 
 def test() -> None:
@@ -231,8 +262,9 @@ def test() -> None:
                  s.an_engine_that_is_starting_is_no_trouble, s.requests_at_a_silent_engine_are_listed,
                  s.a_host_that_has_only_joined_is_not_waited_for,
                  s.a_wait_for_an_abandoned_version_fails_at_once, s.a_trainer_that_has_gone_back_too_is_waited_for,
-                 s.an_update_of_a_replaced_run_fails_at_once, s.a_rank_says_which_other_it_waits_for,
-                 s.a_rank_says_that_its_daemon_is_silent, s.an_island_says_that_the_trainers_host_has_gone)
+                 s.an_update_of_a_replaced_run_fails_at_once, s.an_island_says_that_the_trainers_host_has_gone,
+                 s.a_start_that_takes_too_long_is_a_trouble, s.a_rank_says_which_other_it_waits_for,
+                 s.a_rank_says_that_its_daemon_is_silent)
 
 
 if __name__ == "__main__":
