@@ -94,6 +94,16 @@ def await_newest(hosts, clients, threads):
                   for host in hosts])
 
 
+def save_last_state(fleet):
+    for host in fleet.hosts:
+        reports = [host.machine.run(command, code=None) for command in ("health", "status", "ledger")]
+        sizes = []
+        for file in sorted(host.state.rglob("*")):
+            with contextlib.suppress(FileNotFoundError):  # The daemon is still running.
+                sizes.append(f"{file.lstat().st_size:9} {file}")
+        (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
+
+
 def run_plan(plan, root, arguments):
     ip("link set lo up")
     weights = new_weights(np.random.default_rng(plan.seed), plan.options)
@@ -175,13 +185,7 @@ def run_plan(plan, root, arguments):
         if KEPT_VERSIONS in plan.options:
             threads.wait([threads.start(past.check_kept, on=fleet.trainer)])
     except Exception:
-        for host in fleet.hosts:
-            reports = [host.machine.run(command, code=None) for command in ("health", "status", "ledger")]
-            sizes = []
-            for file in sorted(host.state.rglob("*")):
-                with contextlib.suppress(FileNotFoundError):  # The daemon is still running.
-                    sizes.append(f"{file.lstat().st_size:9} {file}")
-            (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
+        save_last_state(fleet)
         raise
     for host in fleet.islands:
         fleet.evidence.read_engine_log(host.name, host.machine.home / "engine-events")
@@ -195,7 +199,11 @@ def run_plan(plan, root, arguments):
     judged = failures.check(fleet.evidence)
     recorded = records.check(seen, fleet, trainer.record, clients.exchanges)
     if LOST_VERSION in plan.options:
-        threads.wait([threads.start(lost_versions.start_after_loss, fleet, trainer, clients, remaining, on=fleet.trainer)])
+        try:
+            threads.wait([threads.start(lost_versions.start_after_loss, fleet, trainer, clients, remaining, on=fleet.trainer)])
+        except Exception:
+            save_last_state(fleet)
+            raise
     fleet.shut_down()
     fleet.check_alive()
     log = fleet.trainer.log.read_text(errors="replace")

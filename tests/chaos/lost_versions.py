@@ -40,7 +40,8 @@ def start_after_loss(fleet, trainer, clients, islands) -> None:
     if is_lost and status["version"] != trainer.record.newest[1] and "mirror" not in fleet.options:
         raise Failed(f"the power failure has not taken the version: {status}")
     for host in islands:
-        host.start()
+        if "released daemon" not in host.plan.options:  # It would wait for the lost version until the next one is published.
+            host.start()
     exchange = until("the pool routes to an engine that has started after the loss", rollout)
     is_recorded = exchange.reply.stamp()[0] == trainer.record.newest[1]
     if is_recorded and (fault := fault_of(exchange, trainer.record, fleet.options, fleet.evidence)):
