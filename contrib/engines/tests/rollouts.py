@@ -26,6 +26,7 @@ from PIL import Image
 from served import BUILD, OFFLINE, free_port, until
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 from harness import Request, User
+from godwit_engines.serve.resumption import Resumption
 
 Json = dict[str, Any]
 BOTH = ("--reasoning-parser", "qwen3", "--enable-return-routed-experts")
@@ -302,11 +303,19 @@ class Story:
             assert turn.all("finish_reason")[-1]["type"] == "length", turn.objects[-1]
         print("  ok: a request that its client has left can be sent again at once", flush=True)
 
+    def first_step(self, streamed: Turn, stream: bool) -> Json:
+        """Returns the first step of a streamed request. That of a whole reply needs only the prompt, and not the parsers."""
+        lines = Request(self.direct, CHAT, streamed.body, Content_Type="application/json", **streamed.request_headers).reply().events
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
+        if not stream:
+            (whole := Resumption(None)).begin(streamed.run(self.direct).prompt())
+            step["needs"] = whole.step([])["needs"]
+        return step
+
     def check_bad_steps(self) -> None:
         """Any client of an engine can send steps, so they must not end it."""
         first = self.chat("bad", True, {"Policy_Resumable": "true"}, max_tokens=4, ignore_eos=True)
-        lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
-        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
+        step = self.first_step(first, stream=False)
         for steps in "x", [{}], [step | {"token_ids": [zoo.VOCAB + 5]}], [step | {"token_ids": [9] * 4}]:
             reply = Request(self.direct, CHAT, first.body | {"stream": False, "stream_options": None, "godwit_resume": steps},
                             Content_Type="application/json", **first.request_headers).reply()
@@ -315,8 +324,7 @@ class Story:
 
     def check_seam_before_a_partial_character(self) -> None:
         first = self.chat("seam", True, {"Policy_Resumable": "true"}, max_tokens=100, logit_bias={"300": 100})
-        lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
-        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
+        step = self.first_step(first, stream=True)
         rest = self.chat("seam", True, first.request_headers, max_tokens=len(step["token_ids"]) + 4, godwit_resume=[step],
                          logit_bias={str(self.tokenizer.encode("斑").ids[0]): 100}).run(self.direct)
         assert step["characters"] and len(rest.scores()) == 4, rest.objects
@@ -356,9 +364,8 @@ class Story:
     def check_split_character(self) -> None:
         lead, rest = self.tokenizer.encode("é").ids
         first = self.chat("split", True, {"Policy_Resumable": "true"}, max_tokens=100, logit_bias={"300": 100})
-        lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
-        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"needs"' in line)
         for stream in True, False:
+            step = self.first_step(first, stream)
             turn = self.chat("split", stream, first.request_headers, max_tokens=2, logit_bias={str(rest): 100},
                              godwit_resume=[step | {"token_ids": [lead], "characters": 0}]).run(self.direct)
             rows = [bytes(row["bytes"]) for logprobs in turn.all("logprobs") for row in logprobs["content"]]
