@@ -26,6 +26,8 @@ from PIL import Image
 from served import BUILD, OFFLINE, free_port, until
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 from harness import Request, User
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
 from godwit_engines.serve.resumption import Resumption
 
 Json = dict[str, Any]
