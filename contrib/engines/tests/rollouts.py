@@ -377,10 +377,10 @@ class Story:
 
     @repeated
     def check_versions(self) -> None:
-        """Streams cross an update, and then a handover with another one."""
+        """Streams cross an update, and then a handover with another one. The last has routed experts, so it starts again."""
         def streams() -> list[Turn]:
             if not self.is_vllm:
-                return [self.native([70, 71], 480, stream=True)]
+                return [self.native([70, 71], 480, stream=True, return_routed_experts=wanted) for wanted in (False, True)]
             return [self.native([70, 71], 480, stream=True, return_weight_versions=True),
                     self.chat("versions", True, max_tokens=480, ignore_eos=True),
                     Turn("/inference/v1/generate", {"token_ids": [70, 71], "stream": True,
@@ -391,10 +391,10 @@ class Story:
             until("the streams go on",
                   lambda: all(len(turn.objects) > n + 5 for turn, n in seen) or any(run.done() for run in runs), 600)
 
-        pooled, direct = streams(), streams() * self.is_vllm
+        (*pooled, held), direct = streams(), streams() * self.is_vllm
         for turn in direct:
             turn.request_headers = {"Policy_Token_Versions": "true"}
-        runs = [self.threads.submit(turn.run, self.direct if turn in direct else self.pool) for turn in pooled + direct]
+        runs = [self.threads.submit(turn.run, self.direct if turn in direct else self.pool) for turn in (*pooled, held, *direct)]
         await_events()
         self.update()
         await_events()
@@ -402,6 +402,9 @@ class Story:
         for run in runs:
             run.result()
         need_continued(*pooled)
+        if not held.restarts:
+            raise MissedError("the stream with routed experts did not start again")
+        assert held.all("weight_versions") == [[{"version": str(self.version), "start": 0, "end": 480}]] and not held.parts, held.parts
         for turn in pooled:
             (spans,) = turn.all("weight_versions")
             assert [int(span["version"]) - self.version for span in spans] == [-2, -1, 0] and not turn.told_versions, spans
@@ -418,7 +421,7 @@ class Story:
         stops = {"stop_token_ids": [*range(zoo.VOCAB)]}
         chat = self.chat("meta", False, max_tokens=200, ignore_eos=True, logit_bias=NO_MARKERS, return_meta_info=True,
                          return_routed_experts=True, return_prompt_token_ids=True, **stops)
-        native = self.native([70, 71], 200, stream=True, return_prompt_token_ids=True)
+        native = self.native([70, 71], 200, stream=True, return_prompt_token_ids=True, return_routed_experts=False)
         native.body["sampling_params"] |= stops
         whole = Turn(CHAT, chat.body).run(self.direct).all("meta_info")[0]
         runs = [self.threads.submit(turn.run, self.pool) for turn in (chat, native)]
