@@ -72,7 +72,10 @@ class Vllm:
 
     @classmethod
     def stock(cls, stage: Stage, checkpoint: Path, arguments: list[str]) -> Vllm:
-        return cls(stage, "stock-vllm", [sys.executable, "-m", "vllm.entrypoints.cli.main", "serve", str(checkpoint)], arguments)
+        """vLLM's default way to reload fails on a CPU, whose kernels replace the parameters of linear layers."""
+        on_cpu = ["env", "VLLM_RELOAD_MODE=layerwise"] if stage.options.rehearse else []
+        command = [*on_cpu, sys.executable, "-m", "vllm.entrypoints.cli.main", "serve", str(checkpoint)]
+        return cls(stage, "stock-vllm", command, arguments)
 
     def wait_for_start(self, front_port: int) -> float:
         """Returns the seconds from the engine's command to the first token that comes through that port."""

@@ -61,7 +61,8 @@ def measure_reloads(kind: type[Engine], checkpoints: list[Path]) -> tuple[float,
     """Returns the median milliseconds of a stock server's reload, and the server's answers before its first reload."""
     times, key = [], secrets.token_hex()
     setup = Setup(arguments=("--admin-api-key", key) if kind.name == "sglang" else ())
-    with kind(checkpoints[0], setup, env={"VLLM_SERVER_DEV_MODE": "1"}) as server:
+    # vLLM's default way to reload fails on a CPU, whose kernels replace the parameters of linear layers.
+    with kind(checkpoints[0], setup, env={"VLLM_SERVER_DEV_MODE": "1", "VLLM_RELOAD_MODE": "layerwise"}) as server:
         answers = [server.generate()]
         for number in range(1, UPDATES + 1):
             path = checkpoints[number % 2]
