@@ -93,7 +93,9 @@ compile_library() {
 add_compiled_libraries() {
 	local dir=$1 prefix=$2 arch=$3 curl expat name
 	private_apt "$dir" "$arch" source $DEBIAN_SOURCES >/dev/null
-	compile_library "$(realpath "$dir"/zeromq3-*/)" "$prefix" "$arch" libzmq --with-libsodium \
+	# The flag hides the static libstdc++. It would also hide all of Expat, which is linked from an archive of its own.
+	LDFLAGS="$LDFLAGS -Wl,--exclude-libs,ALL" \
+		compile_library "$(realpath "$dir"/zeromq3-*/)" "$prefix" "$arch" libzmq --with-libsodium \
 		--disable-Werror --disable-drafts --disable-perf --disable-curve-keygen --disable-libbsd --disable-libunwind \
 		--without-docs
 	expat=$(realpath "$dir"/expat-*/expat)
@@ -141,7 +143,7 @@ use_manylinux_toolchain() {
 	find "$dir/compiler/env/lib/gcc" -name '*specs' -exec sed -i 's/-rpath [^ }]*//' {} +
 	# The linker then finds only the static libstdc++, which becomes a private part of libzmq.
 	find "$dir/compiler/env/lib/gcc" "$dir/compiler/env/$arch-conda-linux-gnu" -name libstdc++.so -delete
-	CXX=$programs-g++ CFLAGS=$HARDENED_CFLAGS CXXFLAGS=$HARDENED_CFLAGS LDFLAGS="$LDFLAGS -Wl,--exclude-libs,ALL" \
+	CXX=$programs-g++ CFLAGS=$HARDENED_CFLAGS CXXFLAGS=$HARDENED_CFLAGS \
 		add_compiled_libraries "$dir/downloads/debian" "$prefix" "$arch"
 	rm -rf "$dir/downloads"
 	echo "$wanted" >"$prefix/ready"
