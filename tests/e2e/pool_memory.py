@@ -88,7 +88,9 @@ class Story(Fleet):
         for engine in self.scripted.values():
             engine.tell("holds 1")
         replies = [self.clients.submit(lambda case=case: case.send(self.port).reply()) for case in kinds * count]
-        self.wait("all streams run", 60, lambda: sum(e.lines().count("held") for e in self.scripted.values()) == len(replies))
+        # On a slow machine, the pool moves streams whose first tokens it has not seen yet, and both engines then report them.
+        self.wait("all streams run", 60, lambda: sum(e.lines().count("held") for e in self.scripted.values()) >= len(replies)
+                  and not self.metric("waiting"))
         self.kill_island(self.islands[0])
         self.scripted[self.islands[1]].tell("holds 0")
         assert [read(reply.result(), False) for reply in replies] == expected * count
