@@ -425,6 +425,7 @@ class OnDevice(torch.Tensor):
     """A tensor that only PyTorch can read, like one on a GPU. It counts the bytes that are copied to the host."""
 
     copied = 0
+    is_meta = False  # It has values, although the meta device stands in for its own.
 
     def __new__(cls, values):
         return torch.Tensor._make_wrapper_subclass(cls, values.shape, values.stride(), dtype=values.dtype, device="meta")
