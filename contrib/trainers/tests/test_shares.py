@@ -292,7 +292,7 @@ def failures(host):
         together.wait()
         with raises((godwit.GodwitError, RuntimeError), "version 3"):
             together.publish(sharded(masters(1)), 3)
-        with raises(ValueError, "q_proj.weight shares a scale"):
+        with raises((ValueError, godwit.GodwitError), "q_proj.weight shares a scale"):  # A slow rank hears it from the daemon first.
             together.publish({name: t for name, t in masters(1).items() if "q_proj" in name}, partial=True)
         together.publish(sharded(masters(1)), 3, rewind=True)
         together.wait()
