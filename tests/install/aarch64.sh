@@ -42,5 +42,5 @@ run_tests unit-tests "${units[@]}"
 run_tests second-reader tests/py/check_patch.py
 # This processor has no dot product extension, so the fingerprint has to do without.
 QEMU_CPU=cortex-a72 run_tests oldest-processor tests/unit/patch_print
-step mixed-mesh "$emulate" env OLD="$work" top_builddir="$build" "$top/tests/e2e/upgrade.py"
+step mixed-mesh "$emulate" env OLD="$work" top_srcdir="$top" top_builddir="$build" "$top/tests/e2e/upgrade.py"
 cat mixed-mesh.log
