@@ -39,6 +39,8 @@ UPGRADE_STEPS = [
     ("contrib/python/test_client.py", 'accept.headers() == {"Policy', 'dict([*accept.headers().items()][:1]) == {"Policy'),
     # A hold may go back to a recent version.
     ("tests/e2e/pool_holds.py", 'assert "cannot go back" in self.call("/hold", 409, version=0)["message"]', ""),
+    # That test's rewind races with a publication, which then fails with another message.
+    (WITH_TORCH[0], '"has been rewound or replaced"', '"has been rewound or replaced|another run began"'),
     # These reach into modules that no manual has shown, which is not what a user's program does.
     ("contrib/python/test_client.py", "godwit_engines.routes", "godwit_engines.serve.routes"),
     (WITH_TORCH[0], 'sys.argv[1:] or ("adapter_sync", ', "sys.argv[1:] or ("),

@@ -207,7 +207,7 @@ def adapter_base(host: Host) -> None:
         model = get_peft_model(load(host), lora())
         model.get_base_model().model.norm.requires_grad_()
         train(model)
-    with raises(RuntimeError, "has been rewound or replaced"):
+    with raises(RuntimeError, "has been rewound or replaced|another run began"):  # The rewind may meet a publication.
         train(load(host), more=[Rewinds()])
 
 

@@ -101,9 +101,10 @@ def moe(host):
                        env={**os.environ, "HF_ENDPOINT": endpoint, "PYTHONPATH": str(Path(godwit.__file__).parents[1])})
 
     next(snapshot.glob("*.safetensors")).unlink()
-    with refused(MOE, "HF_HUB_OFFLINE"):
-        godwit.Publisher("incomplete", checkpoint=MOE)
-    check(godwit.Publisher("unreachable", checkpoint=MOE).newest == 7, "a run that has begun needs its checkpoint")
+    for run in "incomplete", "unreachable":  # The second has begun, but a checkpoint that cannot be verified is refused.
+        with refused(MOE, "HF_HUB_OFFLINE"):
+            godwit.Publisher(run, checkpoint=MOE)
+    check(godwit.Publisher("unreachable").newest == 7, "a run that has begun needs its checkpoint")
     with mock.patch.dict(sys.modules, huggingface_hub=None), refused(MOE, "pip install huggingface_hub"):
         godwit.Publisher("no-library", checkpoint=MOE)
     (in_cache(MOE) / "refs/main").unlink()
