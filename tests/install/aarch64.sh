@@ -32,8 +32,7 @@ run_tests() {
 }
 
 # tests/unit/privileges is about seccomp, core files, locked memory and /proc, which qemu does not pass on faithfully.
-# tests/unit/zmq and tests/unit/tunnels need the socket option SO_COOKIE, which qemu refuses.
-read -ra units < <(values_of "\$(filter-out %/privileges %/tunnels %/zmq,\$(filter tests/unit/%,\$(check_PROGRAMS)))")
+read -ra units < <(values_of "\$(filter-out %/privileges,\$(filter tests/unit/%,\$(check_PROGRAMS)))")
 [ -z "${SHORT:-}" ] || units=(tests/unit/{base,patch_apply,patch_file,patch_list,patch_print,trust,weights,wire})
 read -ra programs < <(values_of "\$(LAB_TOOLS)")
 step build make -s -j"$(nproc)" "${units[@]}" "${programs[@]}"

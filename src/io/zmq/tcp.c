@@ -12,6 +12,7 @@
 #include <sys/ioctl.h>
 #include <sys/random.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/num.h"
@@ -138,10 +139,10 @@ void gw_tcp_keep_alive(int fd)
 
 uint64_t gw_tcp_number(int fd)
 {
-	uint64_t number = 0;
-	socklen_t n = sizeof number;
+	struct stat s;
 
-	return getsockopt(fd, SOL_SOCKET, SO_COOKIE, &number, &n) ? 0 : number;
+	/* The inode is known everywhere, whereas qemu's user mode refuses SO_COOKIE. */
+	return !fstat(fd, &s) && S_ISSOCK(s.st_mode) ? s.st_ino : 0;
 }
 
 /* An IPv4 address also where it came to a socket of both families. */
