@@ -92,7 +92,7 @@ check-next-job: all-am venv-trainers/ready
 		$(srcdir)/contrib/engines/tests/test_next_job.py $(NEXT_JOB_FLAGS)
 
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
-ENGINE_RELEASES = 0.24.0:0.5.15.post1 $(call short_or_long,,0.26.0:0.5.15.post1 0.32.0:0.5.23)
+ENGINE_RELEASES = 0.24.0:0.5.15.post1 $(call short_or_long,,0.26.0:0.5.15.post1 0.32.0:0.5.23 0.36.0:1.0.1)
 
 RELEASE_VENVS = $(abs_top_builddir)/venv-engine-releases
 
@@ -114,7 +114,7 @@ check-engine-releases: all-am
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
 
 # The Python code of these GPU libraries runs as it is. Of vLLM's wheel for GPUs, only its triton_kernels is needed.
-GPU_WHEELS = flashinfer-python==0.7.7 sglang-kernel==0.4.10 vllm==0.36.0 quack-kernels==0.6.5 tabulate nvidia-cutlass-dsl==4.8.0 \
+GPU_WHEELS = flashinfer-python==0.7.8.post1 sglang-kernel==0.4.12 vllm==0.36.0 quack-kernels==0.6.5 tabulate nvidia-cutlass-dsl==4.8.0 \
 	nvidia-cutlass-dsl-libs-base==4.8.0 nvidia-cutlass-dsl-libs-core==4.8.0 nvidia-cutlass-dsl-libs-cu13==4.8.0
 
 gpu-libraries/ready: $(VENV)/ready

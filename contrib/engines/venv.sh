@@ -23,7 +23,7 @@ NIXL=1.5.2
 MOONCAKE=0.3.13.post1
 dir=$1
 vllm=${2:-0.36.0}
-sglang=${3:-1.0.1}
+sglang=${3:-1.0.2}
 
 rm -f "$dir/ready"
 "${PYTHON:-python3}" -m venv "$dir"

@@ -95,7 +95,7 @@ def speculating(kind, *more, draft=None):
         return Setup(("--speculative-config", json.dumps(config), *more))
     return Setup(("--speculative-algorithm", "EAGLE3", "--speculative-num-steps", "1", "--speculative-eagle-topk", "1",
                   "--speculative-num-draft-tokens", "2", *(("--speculative-draft-model-path", str(draft)) if draft else ()), *more),
-                 stand_ins=("no_speculation_kernels",))
+                 stand_ins=("no_speculation_kernels", "draft_copies"))
 
 
 def fresh(kind, training, step):
@@ -161,6 +161,8 @@ def three_steps(kind, training):
             if kind.name == "vllm":
                 with urllib.request.urlopen(f"{server.url}/metrics") as metrics:
                     assert re.search(r"^vllm:spec_decode_num_draft_tokens_total\S* [1-9]", metrics.read().decode(), re.MULTILINE)
+            else:
+                assert log.count("the draft's copies are renewed") == 4, "they were not renewed once for each version"
 
 
 def follow(kind, training, setup, reference, route):

@@ -24,7 +24,8 @@ class Range:
 
 _EARLIER = "tested by make check-engine-releases, and by make check-engines in earlier releases of Godwit"
 VLLM = (Range((0, 36, 0), (0, 36, 1), "tested by make check-engines (on a CPU)"), Range((0, 32, 0), (0, 32, 1), _EARLIER))
-SGLANG = (Range((1, 0, 1), (1, 0, 2), "tested by make check-engines (on a CPU)"), Range((0, 5, 23), (0, 5, 24), _EARLIER))
+SGLANG = (Range((1, 0, 2), (1, 0, 3), "tested by make check-engines (on a CPU)"), Range((1, 0, 1), (1, 0, 2), _EARLIER),
+          Range((0, 5, 23), (0, 5, 24), _EARLIER))
 
 UNTESTED = "untested, and allowed by GODWIT_ENGINES_UNTESTED"
 DISK_WAY = "use godwit_engines.disk, which reloads each version from disk (see engines.md in Godwit's documentation)"

@@ -31,7 +31,7 @@ from ..follow.cache_keys import changed, size_identity
 from ..follow.contract import check_hooks
 from . import hooks, internals, settings
 from ..base import run_draft
-from .draft import always_map_tokens, place_token_map
+from .draft import always_map_tokens, place_token_map, refresh_copies
 from ..plan.finishing import Finishing
 from .finishing import find_finishing, finishing_only
 from ..trace.shards import read_shards_from
@@ -307,6 +307,7 @@ class Inside:
 
     def version(self, version: int) -> None:
         internals.drop_image_embeddings()
+        refresh_copies(self._scheduler)
         PREFIXES.begin(internals.not_begun(self._scheduler))
         self.label = str(version)
         if hooks.RECORD_VERSION:  # Older releases list no versions for a request's tokens.

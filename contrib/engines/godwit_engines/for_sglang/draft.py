@@ -8,7 +8,7 @@ from typing import Any
 from ..base import run_draft
 from . import hooks
 
-__all__ = ["always_map_tokens", "install", "place_token_map"]
+__all__ = ["always_map_tokens", "install", "place_token_map", "refresh_copies"]
 
 
 def _choose_draft(arguments: Any, original: Callable[[Any], None]) -> None:
@@ -38,3 +38,9 @@ def always_map_tokens(original: Callable[[Any], None], worker: Any) -> None:
     """Rejection sampling skips a table that changes no ID, but a later version's table may."""
     original(worker)
     hooks.MAPS_TOKENS.set(worker, hooks.WORKER_TOKEN_MAP.of(worker) is not None)
+
+
+def refresh_copies(scheduler: Any) -> None:
+    """Some drafts read a private copy of the policy's head, which is quantised or has only the frequent tokens."""
+    if hooks.DRAFT_COPIES and (worker := hooks.SPEC_WORKER.of(scheduler)) is not None:
+        hooks.REFRESH_COPIES.of(worker)()

@@ -14,6 +14,11 @@ def _setting(loss: Loss, name: str, purpose: str, since: str = "") -> Hook:
     return loss.row(f"arg_groups.fields:*.{name}", purpose, since, older={f"server_args:ServerArgs.{name}": "1.0.1"})
 
 
+def _of_drafter(name: str, purpose: str) -> Hook:
+    module = "speculative.eagle_worker_v2"
+    return RUN_DRAFT.row(f"{module}:EAGLEWorkerV2.{name}", purpose, older={f"{module}:EagleDraftWorker.{name}": "1.0.2"})
+
+
 # --- Without these, no route is safe. ---
 
 ADAPTER = TABLE.loss(Outcome.REFUSAL, "The engine cannot start with Godwit")
@@ -111,8 +116,10 @@ LABELS = TABLE.loss(Outcome.RESTART, "Each version needs a restart, since replie
 TAKE_OUTPUT = LABELS.row(f"{_MANAGER}._handle_batch_output", "It is wrapped to take the version from the scheduler.")
 SET_LABEL = LABELS.row(f"{_MANAGER}._update_weight_version_if_provided", "It sets the server's label.")
 GET_LABEL = LABELS.row(f"{_MANAGER}.config_value", "It reads the server's label.", since="0.5.17")
-LABELS.public("managers.io_struct:", "BatchTokenIDOutput wrap_as_pickle unwrap_from_pickle", "The label travels in the outputs.")
+LABELS.public("managers.io_struct:", "BatchTokenIDOutput", "The label travels in the outputs.")
 LABEL_CARRIER = LABELS.row("managers.io_struct:BatchTokenIDOutput.customized_info", "The label travels in the outputs.")
+PICKLE, UNPICKLE = (LABELS.row(f"managers.io_struct:{name}", "Some releases pickle the field that has the label.", until="1.0.2")
+                    for name in ("wrap_as_pickle", "unwrap_from_pickle"))
 LABELS.public(f"{_SCHEDULER}.", "ipc_channels", "It leads to the sender of the outputs.")
 LABELS.public(f"{_PARTS}.ipc_channels:SchedulerIpcChannels.", "send_to_detokenizer", "It is the sender of the outputs.")
 SEND_OUTPUT = LABELS.row(f"{_PARTS}.output_sender:SenderWrapper.send_output", "It is wrapped to add the label.")
@@ -173,10 +180,14 @@ DECLARE = RUN_DRAFT.row("arg_groups.overrides:declare_resolution", "It sets the 
 ALGORITHM, GIVEN_DRAFT = (_setting(RUN_DRAFT, name, "It says whether the user wants EAGLE-3, and names a draft.")
                           for name in ("speculative_algorithm", "speculative_draft_model_path"))
 TOKEN_MAP = RUN_DRAFT.row("models.llama_eagle3:LlamaForCausalLMEagle3.hot_token_id", "It is made from d2t, and kept at one address.")
-_DRAFTER = "speculative.eagle_worker_v2:EagleDraftWorker"
-CHECK_TOKEN_MAP = RUN_DRAFT.row(f"{_DRAFTER}._init_draft_probs_vocab_scatter", "It is wrapped, since it reads that table only once.")
-WORKER_TOKEN_MAP = RUN_DRAFT.row(f"{_DRAFTER}.hot_token_id", "It is that table.")
-MAPS_TOKENS = RUN_DRAFT.row(f"{_DRAFTER}.draft_probs_need_vocab_scatter", "It is set, so that any version's table is applied.")
+CHECK_TOKEN_MAP = _of_drafter("_init_draft_probs_vocab_scatter", "It is wrapped, since it reads that table only once.")
+WORKER_TOKEN_MAP = _of_drafter("hot_token_id", "It is that table.")
+MAPS_TOKENS = _of_drafter("draft_probs_need_vocab_scatter", "It is set, so that any version's table is applied.")
+
+DRAFT_COPIES = TABLE.loss(Outcome.FEATURE, "A draft's copy of the policy's head follows no versions", since="1.0.2")
+SPEC_WORKER = DRAFT_COPIES.row(f"{_SCHEDULER}.spec_worker", "It runs the draft, if there is one.")
+REFRESH_COPIES = DRAFT_COPIES.row("speculative.base_spec_worker:BaseSpecWorker.refresh_weight_copies",
+                                  "It is called for each version, as after SGLang's own updates.")
 
 _HOSTS = TABLE.loss(Outcome.FEATURE, "The loss of one of the engine's hosts is not noticed")
 FIRST_HOST = _setting(_HOSTS, "dist_init_addr", "The other hosts reach the first one there.")

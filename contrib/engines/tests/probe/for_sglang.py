@@ -133,6 +133,19 @@ def no_speculation_kernels() -> None:
     DraftBackendFactory.create_draft_extend_backend = lambda self: TorchNativeAttnBackend(self.draft_model_runner)
 
 
+def draft_copies() -> None:
+    """Reports when a draft renews its copy of the policy's head. It has such a copy only on some GPUs."""
+    from sglang.srt.speculative.eagle_worker_v2 import EAGLEWorkerV2
+
+    refresh = EAGLEWorkerV2.refresh_weight_copies
+
+    def refresh_and_report(worker: Any) -> None:
+        refresh(worker)
+        print("probe: the draft's copies are renewed", flush=True)
+
+    EAGLEWorkerV2.refresh_weight_copies = refresh_and_report
+
+
 def unpinned_memory() -> None:
     """Lets the LoRA layers run without a GPU, which torch needs to pin memory."""
     def unpinned(make: Any) -> Any:
@@ -154,7 +167,7 @@ def hold_commits() -> None:
 
 
 OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
-                                                  stateless_linear_attention, dense_attention,
+                                                  stateless_linear_attention, dense_attention, draft_copies,
                                                   no_linear_attention, no_speculation_kernels, hold_commits,
                                                   unpinned_memory, routed_experts, report.weights_as_on_a_gpu)}
 
