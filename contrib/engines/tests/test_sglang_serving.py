@@ -255,7 +255,7 @@ def direct_calls(work: Path) -> None:
         here.publish(checkpoints[1])
         until("the commit", hold.with_suffix(".reached").exists, 120)
         calls = [pool.submit(post, f"{server.url}/continue_generation", torch_empty_cache=False),
-                 pool.submit(server.complete, PROMPTS[0], True, None), pool.submit(server.ask, "/get_server_info")]
+                 pool.submit(server.complete, PROMPTS[0], True, None), pool.submit(server.ask, "/server_info")]
         assert not wait(calls[1:], timeout=2).done, "the scheduler has answered during the commit"
         hold.unlink()
         assert calls[1].result() == fresh[1]["generated"][0]
