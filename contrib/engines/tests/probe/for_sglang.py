@@ -128,6 +128,7 @@ def no_speculation_kernels() -> None:
     from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
     from sglang.srt.speculative.draft_utils import DraftBackendFactory
 
+    no_linear_attention()  # The warm-up imports those backends to look for them.
     torch.cuda.synchronize = lambda *args: None  # The draft model calls it on every platform.
     MHATokenToKVPool._init_kv_copy_and_warmup = lambda self: None
     DraftBackendFactory.create_draft_extend_backend = lambda self: TorchNativeAttnBackend(self.draft_model_runner)
