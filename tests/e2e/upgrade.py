@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """A mesh of the last release is upgraded host by host and downgraded again, while versions are published and engines of both builds
-serve. OLD names another revision, which is built from git, or the directory of a build."""
+serve. OLD names another revision, which is built from git, or the directory of a build. Arguments select stories by name."""
 import itertools
 import os
 import subprocess
@@ -151,7 +151,8 @@ def ranks_of_both_builds_publish(old: Tools) -> None:
 
 
 def test() -> None:
-    in_order(hosts_change_one_by_one, a_pool_keeps_its_islands_and_its_hold, ranks_of_both_builds_publish, given=Tools(old_build()))
+    stories = {s.__name__: s for s in (hosts_change_one_by_one, a_pool_keeps_its_islands_and_its_hold, ranks_of_both_builds_publish)}
+    in_order(*(stories[name] for name in sys.argv[1:] or stories), given=Tools(old_build()))
 
 
 if __name__ == "__main__":

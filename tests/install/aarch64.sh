@@ -41,5 +41,7 @@ run_tests unit-tests "${units[@]}"
 run_tests second-reader tests/py/check_patch.py
 # This processor has no dot product extension, so the fingerprint has to do without.
 QEMU_CPU=cortex-a72 run_tests oldest-processor tests/unit/patch_print
-step mixed-mesh "$emulate" env OLD="$work" top_srcdir="$top" top_builddir="$build" "$top/tests/e2e/upgrade.py"
+# The story about ranks is left out, because this machine's Python cannot load a library for aarch64.
+step mixed-mesh "$emulate" env OLD="$work" top_srcdir="$top" top_builddir="$build" "$top/tests/e2e/upgrade.py" \
+	hosts_change_one_by_one a_pool_keeps_its_islands_and_its_hold
 cat mixed-mesh.log
