@@ -5,6 +5,7 @@ RUN_IN_VENV = '$(VENV)/bin/python'
 # The short settings name some stories of the tests that start real engines, because every start takes most of a minute.
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_twins test_preparation test_fast_paths \
 	test_derived test_modes test_unwatched test_resumption test_shortcuts test_gpu_fallback test_hosts_toy test_following test_shards \
+	test_sglang_caches \
 	'test_hooks vllm $(call short_or_long,rows features,)' 'test_hooks sglang $(call short_or_long,rows features,)' \
 	'test_vllm $(call short_or_long,in-process http,)' \
 	'test_vllm_serving $(call short_or_long,pause room,)' \

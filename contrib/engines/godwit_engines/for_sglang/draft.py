@@ -41,6 +41,6 @@ def always_map_tokens(original: Callable[[Any], None], worker: Any) -> None:
 
 
 def refresh_copies(scheduler: Any) -> None:
-    """Some drafts read a private copy of the policy's head, which is quantised or has only the frequent tokens."""
+    """Renews the copies of the policy's head that SGLang renews after its own updates, such as DFlash's of the frequent tokens."""
     if hooks.DRAFT_COPIES and (worker := hooks.SPEC_WORKER.of(scheduler)) is not None:
         hooks.REFRESH_COPIES.of(worker)()

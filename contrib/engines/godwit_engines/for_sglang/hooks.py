@@ -101,6 +101,8 @@ LORA.public("lora.lora_manager:LoRAManager.", "loras target_modules", "They say 
 UPDATES = TABLE.loss(Outcome.RESTART, "Each version needs a restart")
 IMAGE_CACHE = UPDATES.row("managers.mm_schedule:embedding_cache", "It is cleared, since it has an older version's embeddings.",
                           older={"managers.mm_utils:embedding_cache": "0.5.23"})
+DROP_HELD_ROWS = UPDATES.row("managers.mm_schedule:drop_held_video_tails", "It drops the embeddings that chunked prefills hold.",
+                             since="1.0.2")
 PREFILL_QUEUE = UPDATES.row("disaggregation.prefill:PrefillBootstrapQueue.queue", "These requests get the new version's cache.")
 PREFILL_WAITERS = UPDATES.row("disaggregation.prefill:PrefillBootstrapQueue.room_waiters", PREFILL_QUEUE.purpose, since="1.0.1")
 RESTORE = UPDATES.row(f"{_LOADER}.restore_weights_before_loading", "It undoes the kernels' layouts before a reload.", since="0.5.23")
