@@ -13,7 +13,8 @@ from harness import Reply, Request
 Json = dict[str, Any]
 TEXT, IDS, TOKENS = 't5 t6 "é\\ 斑 ]} t7', [5, 60, 700, 81], 5
 STAMPS = {"weight_version_start", "weight_version_end"}
-UNREPEATABLE = {"id", "request_id", "created", "e2e_latency", "response_sent_to_client_ts"}
+UNREPEATABLE = {"id", "request_id", "created", "e2e_latency", "response_sent_to_client_ts", "forward_entry_time",
+                "prefill_finished_time", "queue_time"}
 STREAMED_TEXT = {"text", "content", "reasoning", "reasoning_content"}
 
 
