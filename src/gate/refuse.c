@@ -183,7 +183,7 @@ static const char *down_text(enum gw_admit_down down)
 	case GW_DOWN_SILENT:
 		return "the engine does not respond, or is paused although no commit is in progress";
 	case GW_DOWN_DRAINED:
-		return "the engine is stopping or restarting, or this host is drained until `godwit drain --undo`";
+		return "the engine is stopping or restarting, or this host is drained until you run `godwit drain --undo`";
 	case GW_DOWN_ENGINE:
 		break;
 	}
