@@ -207,6 +207,8 @@ CURRENT_BATCH = _WATCHDOG.row(f"{_SCHEDULER}.cur_batch_for_debug", "It is cleare
 
 _STATISTICS = TABLE.loss(Outcome.FEATURE, "The loader may be slower")
 FREE_MEMORY = _STATISTICS.row("model_loader.loader:get_available_gpu_memory", "It is replaced, since it empties torch's cache.")
+ADDRESSES = _STATISTICS.row("model_loader.loader:_registered_data_ptrs", "It is replaced, since it would rule out the fast paths.",
+                            since="1.0.2")
 
 _TUNING = TABLE.loss(Outcome.FEATURE, "A start from another version tunes FlashInfer's kernels again")
 TUNED_MODEL = _TUNING.row("model_executor.runner.flashinfer_autotune:get_model", "It is wrapped to leave the model's path out.",

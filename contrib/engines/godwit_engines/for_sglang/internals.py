@@ -6,7 +6,7 @@ import datetime
 import functools
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -102,9 +102,14 @@ def tokens_in_flight(scheduler: Any) -> Iterator[None]:
             del request.output_ids[length:]
 
 
-def without_memory_statistics() -> AbstractContextManager[object]:
-    """For a line of its debug log, SGLang's loader measures the free memory twice, and empties torch's cache each time."""
-    return hooks.FREE_MEMORY.replaced(lambda *args, **kwargs: 0.0) if hooks.FREE_MEMORY else nullcontext()
+@contextmanager
+def without_memory_statistics() -> Iterator[None]:
+    """For a line of its debug log, SGLang's loader measures the free memory twice, and empties torch's cache each time.
+
+    It also empties the cache if a module's tensors have moved. A fast path cannot tell that use of their addresses from a read."""
+    with hooks.FREE_MEMORY.replaced(lambda *args, **kwargs: 0.0) if hooks.FREE_MEMORY else nullcontext(), \
+            hooks.ADDRESSES.replaced(lambda module: set()) if hooks.ADDRESSES else nullcontext():
+        yield
 
 
 def graph_switch(runner: Any) -> Callable[[bool], None] | None:
