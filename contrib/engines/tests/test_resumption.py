@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, call, patch
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 from godwit_engines.serve.prompt_clock import PromptDatetime
@@ -152,11 +152,15 @@ def test_the_scheduler_survives_a_change_of_a_private_method() -> None:
 
 
 def test_an_ended_stream_does_not_abort_its_successor() -> None:
-    old, new, aborted = SimpleNamespace(is_single=True), SimpleNamespace(is_single=True), list[str]()
-    manager = SimpleNamespace(rid_to_state={"a": SimpleNamespace(obj=new)}, abort_request=aborted.append)
-    for request, wanted in (old, []), (new, ["a"]):
-        abort_only_own(lambda own, _: own.abort_request("a"), manager, request)
-        assert aborted == wanted
+    from sglang.srt.managers.tokenizer_manager import TokenizerManager
+
+    old, new = (SimpleNamespace(is_single=True, rid="a") for _ in range(2))
+    manager = SimpleNamespace(rid_to_state={"a": SimpleNamespace(obj=new)}, abort_request=Mock())
+    for request, named, is_aborted in (old, {}, False), (new, {}, True), (old, {"live_request": lambda: new}, True):
+        manager.abort_request.reset_mock()
+        with patch.object(asyncio, "sleep", AsyncMock()):
+            asyncio.run(abort_only_own(TokenizerManager.create_abort_task, manager, request, **named)())
+        assert manager.abort_request.call_args_list == [call("a", exact_match=True)] * is_aborted
 
 
 def test_an_abort_does_not_hide_the_end_of_a_generation() -> None:

@@ -102,15 +102,17 @@ def report_defaults(manager: Any, request: Any, *_: Any, **__: Any) -> None:
     defaults.report(supplied, limit)
 
 
-def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> Any:
-    """Around TokenizerManager.create_abort_task. SGLang aborts a stream's id 2 s after its end, when a continuation may have it."""
-    def abort_request(rid: str) -> None:
+def abort_only_own(original: Callable[..., Any], manager: Any, request: Any, **named: Any) -> Any:
+    """Around TokenizerManager.create_abort_task. SGLang aborts a stream's id 2 s after its end, when a continuation may have it.
+
+    With `live_request`, a reply has several generations, and SGLang itself checks which of them has the id."""
+    def abort_request(rid: str, **how: Any) -> None:
         state = manager.rid_to_state.get(rid)
-        if not state or not request.is_single or state.obj is request:
-            manager.abort_request(rid)
+        if not state or not request.is_single or state.obj is request or named.get("live_request"):
+            manager.abort_request(rid, **how)
 
     report_defaults(manager, request)  # Of a stream's calls, only this one comes before the head of its reply.
-    return original(Intercepted(manager, abort_request=abort_request), request)
+    return original(Intercepted(manager, abort_request=abort_request), request, **named)
 
 
 class _Chat(Resumption):
