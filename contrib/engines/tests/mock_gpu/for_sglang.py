@@ -67,7 +67,7 @@ def prepare_family(model_type: str) -> None:
 
 
 def make_runner(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path, **options: Any) -> Any:
-    from sglang.benchmark.one_batch import _init_process_global_configs
+    from sglang.benchmark.model_batch import _init_process_global_configs
     from sglang.srt.configs.model_config import ModelConfig
     from sglang.srt.distributed import bootstrap
     from sglang.srt.managers import scheduler  # The plugin acts only in a process that has imported it.

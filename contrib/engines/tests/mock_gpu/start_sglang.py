@@ -8,6 +8,7 @@ from . import for_sglang
 def start(checkpoint, godwit, scratch):
     """With the loader's options in `godwit`, it returns the session and the self-test's forward pass."""
     from sglang.srt.layers.deep_gemm_wrapper import compile_utils
+    from sglang.srt.mem_cache.kv_cache_configurator import allocate_runner_memory_pool
     from sglang.srt.model_executor.runner_backend import full_cuda_graph_backend
     from sglang.srt.plugins import hook_registry
 
@@ -18,7 +19,7 @@ def start(checkpoint, godwit, scratch):
     runner = for_sglang.make_runner(checkpoint, godwit, scratch, max_total_tokens=512, max_running_requests=4, context_length=256,
                                     chunked_prefill_size=64, max_mamba_cache_size=24, cuda_graph_bs_decode=[4],
                                     disable_prefill_cuda_graph=True, disable_flashinfer_autotune=True)
-    runner.alloc_memory_pool()
+    runner.bind_memory_pool(allocate_runner_memory_pool(runner))
     runner.init_attention_backends()
     runner.init_cuda_graphs()
     if not godwit:
