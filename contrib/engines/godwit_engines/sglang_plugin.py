@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from .for_sglang import RUNNERS, hooks
@@ -43,6 +44,16 @@ def _load_model(original: Callable[..., Any], runner: Any, *args: Any, **more: A
     return original(runner, *args, **more)
 
 
+def _agree_on_load(original: Callable[..., None], *, load_config: Any, **more: Any) -> None:
+    """SGLang refuses ranks with different paths. But each host has its own directory or stream, which its daemon vouches for."""
+    if not (options := load_config.model_loader_extra_config):
+        return original(load_config=load_config, **more)
+    from .plan.loading import OWN_KEYS
+
+    with hooks.COMPARED_PATH.replaced(lambda **_: "godwit") if options.keys() & OWN_KEYS else nullcontext():
+        return original(load_config=load_config, **more)
+
+
 def _register_in_server() -> None:
     from .for_sglang import draft, label, registry, resumption
     from .serve import defaults
@@ -69,6 +80,8 @@ def _register_in_scheduler() -> None:
 
     if hooks.QUIET_POLLS:
         registry.register({hooks.REPORT_BATCH: polls.report_unless_health_check})
+    if hooks.OWN_PATHS:
+        registry.register({hooks.AGREE_ON_LOAD: _agree_on_load})
     if "GODWIT_TRY" in os.environ:
         from .trial.probe import watch_sglang
 

@@ -49,7 +49,7 @@ RENAMED = {
         "features": "_pp_ingest_requests _quant_info _build_chat_response create_abort_task cur_batch_for_debug find_printable_text "
                     "report_prefill_stats storage_namespace_seed _check_token_based_finish KimiK3LinearForCausalLM "
                     "speculative_algorithm speculative_draft_model_path dist_init_addr get_available_gpu_memory get_model "
-                    "BaseModelLoader refresh_weight_copies",
+                    "BaseModelLoader refresh_weight_copies sync_before_load",
         "reload": "offload_group_size",
         "restart": "_dummy_run record_weight_version_change _handle_batch_output _unsupported_derived_weight_cache_error",
         "refusal": "process_input_requests"}}

@@ -194,6 +194,11 @@ REFRESH_COPIES = DRAFT_COPIES.row("speculative.base_spec_worker:BaseSpecWorker.r
 _HOSTS = TABLE.loss(Outcome.FEATURE, "The loss of one of the engine's hosts is not noticed")
 FIRST_HOST = _setting(_HOSTS, "dist_init_addr", "The other hosts reach the first one there.")
 
+OWN_PATHS = TABLE.loss(Outcome.FEATURE, "An engine on several hosts starts only if their checkpoints have one path", since="1.0.2")
+_LOAD_PARTS = "model_executor.model_runner_components.load_model_utils"
+AGREE_ON_LOAD = OWN_PATHS.row(f"{_LOAD_PARTS}:sync_before_load", "It is wrapped to leave the path out of what the ranks compare.")
+COMPARED_PATH = OWN_PATHS.row(f"{_LOAD_PARTS}:requested_model_path", "It is replaced meanwhile.")
+
 _NAMESPACES = TABLE.loss(Outcome.FEATURE, "HiCache's stores and LMCache are refused")
 NAMESPACES = _NAMESPACES.row("mem_cache.utils:storage_namespace_seed", "It puts a request's extra key into the keys of the stores.",
                              since="0.5.20")
