@@ -171,7 +171,7 @@ def forward(runner: Any) -> torch.Tensor:
 
 
 def drop_image_embeddings() -> None:
-    """SGLang finds what its vision tower has made of an image by the image alone, and keeps some of it for a prefill's later chunks."""
+    """SGLang finds what its vision tower has made of an image by the image alone, and keeps some for a prefill's later chunks."""
     if hooks.IMAGE_CACHE and hooks.IMAGE_CACHE.is_imported and (cache := hooks.IMAGE_CACHE.get()) is not None:
         cache.clear()
     if hooks.DROP_HELD_ROWS and hooks.DROP_HELD_ROWS.is_imported:
