@@ -51,7 +51,7 @@ def a_host_that_stops_in_order_has_left():
         a.await_drain()
         assert (fleet.hosts()["a"]["state"], fleet.trouble("a")) == ("draining", "draining")
         down = begin_down(a)  # A second notice by another way does not cut the requests off.
-        a.ask_engine("/release")
+        a.release()
         assert finish_reason(held.reply()) == "stop" and a.serve.wait(120) == 0 and down.wait(120) == 0
         until("a has left", lambda: fleet.members()["a"] == "left")
         assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120) and "a" not in fleet.hosts()

@@ -50,6 +50,10 @@ class Island(Host):
     def ask_engine(self, path: str = "/") -> dict:
         return Request(self.engine, path).reply().json()
 
+    def release(self) -> None:
+        """The reply may be cut off, because an engine that has had notice is stopped as soon as its requests end."""
+        Request(self.engine, "/release").reply()
+
     def hold(self, address: tuple[str, int]) -> Request:
         running, request = self.ask_engine()["running"], Request(address, "/generate", {"hold": True})
         until("the request runs", lambda: self.ask_engine()["running"] > running)
@@ -103,7 +107,7 @@ class Story:
             self.a.await_drain()
             assert not has_stopped(), name
             assert name != "daemon" or "is stopping" in self.user.run("up", "--name", "a", code=1)
-            self.a.ask_engine("/release")
+            self.a.release()
             assert [finish_reason(request.reply()) for request in held] == ["stop", "stop"], name
             until(f"{name} stops", has_stopped)
 
@@ -139,7 +143,7 @@ class Story:
     def finishes_on(self, island: Island, request: Request) -> None:
         self.user.run("drain", "--undo", "--run", island.sockets.resolve())
         until("the island has the request", lambda: island.ask_engine()["running"] == 1 or request.has_reply())
-        island.ask_engine("/release")
+        island.release()
         reply = request.reply()
         assert reply.status == 200 and (finish_reason(reply), reply.headers["policy-island"]) == ("stop", island.name), reply
 
@@ -189,7 +193,7 @@ class Story:
                 os.kill(worker, signal.SIGKILL if dies else signal.SIGCONT)
             if not dies:
                 self.a.serving(1)
-                self.a.ask_engine("/release")
+                self.a.release()
             assert finish_reason(held.reply()) == ("abort" if dies else "stop")
             until("serve stops", has_stopped)
 
@@ -208,7 +212,7 @@ class Story:
         held, down = self.hold_through_pool(), begin_down(self.trainer)
         until("the pool is out of service", lambda: status(self.pool, "/health") == 503)
         assert [status(self.pool, *call) for call in (("/generate", {}), ("/livez",), ("/v1/loads",))] == [503, 200, 200]
-        self.a.ask_engine("/release")
+        self.a.release()
         assert finish_reason(held.reply()) == "stop" and down.wait(120) == 0
 
     def a_drain_by_hand_outlasts_the_engine(self) -> None:
