@@ -122,29 +122,30 @@ all-local:
 	@$(if $(STRAY_TESTS),echo "These tests belong to no layer; add them to one in tests/Makefile.inc: $(STRAY_TESTS)" >&2; exit 1)
 
 # `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.
-HEAVY_UNIT_TESTS = tests/unit/board tests/unit/engine tests/unit/patch_file tests/unit/quarantine
+HEAVY_UNIT_TESTS = $(addprefix tests/unit/,board daemon engine patch_file patch_property quarantine steps swarm)
 tests_of_quick = tests/check_sanitizers.sh $(filter-out $(HEAVY_UNIT_TESTS),$(filter tests/unit/%,$(TESTS))) \
 	tests/fuzz/% tests/crash/inplace \
 	tests/sim/flip_test tests/sim/gate_check tests/sim/mesh_test \
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
-	tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py \
+	tests/e2e/lanes.py tests/e2e/put.py tests/e2e/up.py \
 	tests/e2e/pool.py tests/sim/pool_test tests/sim/fleet_test
 # CI leaves `make check-slow` to tools/check-release. These are large fleets, long runs and benchmarks, the costly stories of
 # features that cheaper tests also touch, and the tests of the checks and the packaging themselves.
 tests_of_slow = $(patsubst %,tests/sim/%_test,cap field hostile many store) tests/crash/whole tests/e2e/spreading.py \
 	tests/e2e/history.py tests/e2e/small_disks.py tests/e2e/whole_run.py tests/bench/gpu_traffic.py tests/bench/pipeline/smoke.py \
 	tests/crash/store tests/e2e/bucket.py tests/e2e/demo_command.py tests/e2e/fitting.py tests/e2e/following.py \
+	$(patsubst %,tests/e2e/%.py,bridges kills past_versions put_recovery rules streams) tests/crash/publish \
 	tests/check_planted.sh tests/sim/publish_planted.sh tests/gpu/test_run.py tests/install/wheel.sh
 # CI runs all other tests without the sanitizers, as `make check-plain`. Of `make check-quick`, it repeats those that depend on the
 # kind of build: they measure memory, meet the system call filter, run optimised code or have more rounds.
 tests_of_plain = $(filter-out $(tests_of_quick) $(tests_of_slow),$(TESTS)) tests/fuzz/% tests/cli_patch.sh \
-	$(patsubst %,tests/e2e/%.py,engine gate lanes mainjob mirror pool put up) \
+	$(patsubst %,tests/e2e/%.py,engine gate lanes pool put up) \
 	tests/unit/patch_apply tests/unit/patch_print tests/unit/privileges tests/unit/weights tests/unit/wire
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = $(HEAVY_UNIT_TESTS) tests/chaos/chaos.py tests/crash/harm tests/fuzz/% \
 	tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test tests/sim/sim_test \
-	$(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging health island \
+	$(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging health island mainjob mirror \
 	pool_capacity pool_continue pool_crashes pool_holds pool_islands pool_memory pool_retries precisions put_projected rented replays rewind rollback rules \
 	small_disks stopping watch))
 SELECTIONS = $(TEST_LAYERS) further plain quick slow
