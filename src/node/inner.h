@@ -101,7 +101,7 @@ struct gw_node {
 	struct gw_second seconds[RATE_SECONDS + 1];
 	struct gw_waits waits[GW_BOARD_POLICIES_MAX];
 	struct gw_catch_up catch_ups[GW_BOARD_POLICIES_MAX];
-	struct gw_stall disowned; /* since when a publisher has disowned an object that is wanted */
+	struct gw_stall gone; /* since when a wanted object has seemed to be gone: review.c */
 	uint64_t stall_ns, started_wall_ns;
 	struct gw_ledger ledger;
 	struct gw_early early[EARLY_OBJECTS];

@@ -8,7 +8,7 @@
 _Static_assert((int)GW_SWARM_OBJECTS_MAX >= (int)GW_BOARD_MANIFESTS_MAX,
 	       "the swarm must take all that the board knows");
 #define UNAVAILABLE_NS (60 * GW_MESH_SECOND)
-#define DISOWNED_NS (4 * GW_MESH_SECOND)
+#define GONE_NS (4 * GW_MESH_SECOND)
 
 /* In the publisher's region, fetching crosses no border and is cheaper than rebuilding. */
 static uint64_t duties_for(const struct gw_node *n, const struct gw_board_policy *p)
@@ -21,34 +21,50 @@ static uint64_t duties_for(const struct gw_node *n, const struct gw_board_policy
 	       (n->rebuilds && !gw_swarm_has_publisher(n->swarm, p->policy) ? GW_KEEP_BY_REBUILDING : 0);
 }
 
-/* Nobody has to keep the objects of an earlier run, so a publisher that disowns one is believed soon. */
+/* Whether a host that already has some version of the policy is waiting for that object. */
+static int holds_up_catching_up(const struct gw_node *n, const struct gw_digest *object)
+{
+	struct gw_board_policy p;
+
+	for (size_t i = 0; i < gw_board_policy_count(n->board); i++) {
+		gw_board_policy(n->board, i, 0, &p);
+		if (p.fetched != GW_VERSION_NONE && gw_digest_equal(p.front, object))
+			return 1;
+	}
+	return 0;
+}
+
+/* Two kinds of object are given up within seconds. Nobody has to keep those of an earlier run, so a publisher that disowns
+ * one is believed. And a shortcut may have gone down with its publisher, while other hosts have the patches that it spans. */
 static int report_unavailable(struct gw_node *n, uint64_t now_ns)
 {
-	const int believes_publisher = gw_stall_observe(&n->disowned, n->disowned.has_work, 0, now_ns) >= DISOWNED_NS;
+	const int stays_gone = gw_stall_observe(&n->gone, n->gone.has_work, 0, now_ns) >= GONE_NS;
 	struct gw_swarm_totals totals;
 	struct gw_board_stored stored;
-	int err = 0, any_disowned = 0;
+	int err = 0, any_gone = 0;
 
 	gw_swarm_totals(n->swarm, &totals);
 	for (size_t at = 0; !err && gw_board_stored(n->board, &at, &stored);) {
 		const struct gw_head *head = gw_board_head(n->board, stored.manifest->policy);
 		const struct gw_event nowhere = {.kind = GW_EV_NOWHERE, .object = stored.manifest->id};
 		struct gw_swarm_object o;
-		int is_unavailable;
+		int is_unavailable, is_of_earlier_run, is_gone;
 
 		if (gw_swarm_object(n->swarm, &nowhere.object, &o) || !o.wanted || o.whole)
 			continue;
 		is_unavailable = o.is_open && now_ns >= o.here_ns + UNAVAILABLE_NS && !totals.in_flight_bytes &&
 				 !gw_progress_disk(n);
-		if (head && memcmp(head->run, stored.manifest->run, sizeof head->run) != 0) {
-			n->keep_ns = gw_min_u64(n->keep_ns, now_ns + DISOWNED_NS / 2);
-			any_disowned |= o.is_disowned;
-			is_unavailable |= o.is_disowned && believes_publisher && now_ns >= o.here_ns + DISOWNED_NS;
-		}
+		is_of_earlier_run = head && memcmp(head->run, stored.manifest->run, sizeof head->run) != 0;
+		is_gone = (is_of_earlier_run && o.is_disowned) ||
+			  (o.is_orphaned_shortcut && holds_up_catching_up(n, &nowhere.object));
+		if (is_of_earlier_run || is_gone)
+			n->keep_ns = gw_min_u64(n->keep_ns, now_ns + GONE_NS / 2);
+		any_gone |= is_gone;
+		is_unavailable |= is_gone && stays_gone && now_ns >= o.here_ns + GONE_NS;
 		if (is_unavailable)
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
 	}
-	(void)gw_stall_observe(&n->disowned, any_disowned, 0, now_ns);
+	(void)gw_stall_observe(&n->gone, any_gone, 0, now_ns);
 	return err;
 }
 

@@ -38,17 +38,17 @@ int gw_swarm_has_no_part(const struct object *o, const struct peer *p)
 	return p->host / 64 < o->no_part_words && bit_get(o->no_part, p->host);
 }
 
-/* Followers that are up to date fetch neither later anchors nor cumulative patches, so the custodians must share that work.
- * For other objects they come later than the followers, who should not wait for them. */
-static int is_for_custodians(const struct gw_manifest *m)
+int gw_swarm_is_shortcut(const struct gw_manifest *m)
 {
 	return m->kind == GW_KIND_ANCHOR ? !gw_digest_is_zero(&m->previous) : m->kind != GW_KIND_BRIDGE && m->to > m->from + 1;
 }
 
+/* The custodians must share the work of fetching a shortcut. For other objects they come later than the followers, who
+ * should not wait for them. */
 void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o)
 {
 	o->custodian_score =
-		is_for_custodians(&o->m) ? gw_swarm_least_replica_score(s, o->m.run, o->policy_filter) : UINT64_MAX;
+		gw_swarm_is_shortcut(&o->m) ? gw_swarm_least_replica_score(s, o->m.run, o->policy_filter) : UINT64_MAX;
 }
 
 int gw_swarm_is_custodian(const struct object *o, const struct peer *p)

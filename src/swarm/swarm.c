@@ -350,6 +350,24 @@ static int is_disowned(const struct gw_swarm *s, const struct object *o)
 	return by_publisher;
 }
 
+static int is_orphaned_shortcut(const struct gw_swarm *s, const struct object *o)
+{
+	const struct gw_map_entry *e;
+
+	if (!gw_swarm_object_fetching(o) || o->have || !gw_swarm_is_shortcut(&o->m))
+		return 0;
+	for (size_t i = 0; i < o->holder_count; i++)
+		if (o->holders[i]->count)
+			return 0;
+	for (size_t at = 0; (e = gw_map_next(&s->peers, &at));) {
+		const struct peer *p = e->value;
+
+		if (!p->suspect && may_publish(s, p, o->m.policy))
+			return 0;
+	}
+	return 1;
+}
+
 int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, struct gw_swarm_object *out)
 {
 	const struct object *o = gw_swarm_object_get(s, object->b);
@@ -367,6 +385,7 @@ int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, st
 		out->in_flight++;
 	out->is_open = o->opened;
 	out->is_disowned = is_disowned(s, o);
+	out->is_orphaned_shortcut = is_orphaned_shortcut(s, o);
 	return 0;
 }
 

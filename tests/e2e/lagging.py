@@ -7,7 +7,7 @@ import itertools
 import re
 from pathlib import Path
 
-from harness import POLICY, Fleet, Host, hosts_of, main, together
+from harness import POLICY, Fleet, Host, hosts_of, main, together, write
 from exports import seed
 
 
@@ -103,6 +103,26 @@ def a_host_follows_rewinds_whose_bridges_are_gone() -> None:
         await_newest(fleet, host)
 
 
+def a_shortcut_that_is_lost_with_the_trainer_gives_way_to_the_patches() -> None:
+    """For so small a model, an anchor is cheaper than four patches. The other host has the base, so it keeps no anchor."""
+    with Fleet({"us": 1, "ap": 1}) as fleet:
+        late, other = fleet.islands
+        versions = [write(fleet.root / f"v{number}", number) for number in range(5)]
+        other.set("serve", checkpoint=str(versions[0]))
+        fleet.start_serving(versions[0])
+        late.stop()
+        for number in range(1, 5):
+            fleet.folders[number] = versions[number]
+            fleet.trainer.publish(POLICY, versions[number], anchor=number == 4)
+            fleet.wait("the other host takes the patch", 60, lambda number=number: other.served() == number)
+        fleet.trainer.kill()
+        late.start()
+        fleet.wait("the host serves the newest version", 55, lambda: late.served() == 4)
+        fleet.prove(4)
+        assert [o["have"] for o in late.objects(POLICY) if o["kind"] == "anchor" and o["to"] == 4] == [0]
+
+
 if __name__ == "__main__":
     main(lambda: together(a_thin_link_is_used_in_order, a_host_without_room_for_an_anchor_goes_back_to_its_base,
-                          a_host_follows_rewinds_whose_bridges_are_gone))
+                          a_host_follows_rewinds_whose_bridges_are_gone,
+                          a_shortcut_that_is_lost_with_the_trainer_gives_way_to_the_patches))
