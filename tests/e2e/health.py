@@ -41,6 +41,7 @@ class Story(Fleet):
         self.truth = Truth(self, EXPIRY_S)
         self.sizes: Dict[int, int] = {}
         self.began_ns = 0  # the last publication
+        self.first_pause_ms = 0.0  # of c's first commit of version 1
         self.handshakes: Dict[Border, int] = {}  # bytes that crossed each border before there was a piece to send
 
     def fault(self, h: Host, full: bool = False, ahead_s: int = 0) -> None:
@@ -181,7 +182,7 @@ class Story(Fleet):
 
     def weights_are_damaged(self) -> None:
         """The engine is stopped meanwhile, or it would be cured before anybody has asked."""
-        engine = self.engines["c"]
+        engine, self.first_pause_ms = self.engines["c"], self.rows(1)["c"]["pause_ms"]
         damage_weights(engine.process)
         engine.process.send(signal.SIGSTOP)
         self.godwit(self.c, "scrub", status=6)
@@ -211,7 +212,9 @@ class Story(Fleet):
         self.godwit(self.b, "drain", "--undo")
 
     def a_host_is_killed(self) -> None:
+        """The ledger is written with a delay, so it may lack the second commit of this version, which cured the engine."""
         before = self.rows(1)["c"]
+        pause_ms = Within(self.first_pause_ms, before["pause_ms"])
         self.wait("the ledger is on the disk", 30, lambda: before["error"].encode() in (self.c.state / "ledger").read_bytes())
         self.c.kill()
         self.all_say([[self.trainer, self.a, self.b]])
@@ -219,7 +222,8 @@ class Story(Fleet):
         self.c.start()
         self.wait_served(1)
         self.all_say()
-        same("the ledger after a restart", self.rows(1)["c"], {**before, "checks": {**before["checks"], "passed": Within(3, 5)}})
+        same("the ledger after a restart", self.rows(1)["c"],
+             {**before, "pause_ms": pause_ms, "lost_ms": pause_ms, "checks": {**before["checks"], "passed": Within(3, 5)}})
 
     def the_trainer_is_paused_and_all_go_stale(self) -> None:
         self.trainer.process.send(signal.SIGSTOP)
