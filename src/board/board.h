@@ -189,6 +189,9 @@ const uint8_t *gw_board_from_run(const struct gw_board *b, const struct gw_manif
 int gw_board_leads_to_first_anchor(const struct gw_board *b, const struct gw_manifest *m);
 /* Whether this host needs the object itself, to reach the newest version. */
 int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id);
+/* Whether this host has a version of the current run, and needs the object next. That is never so while an engine starts
+ * from a stream, whose objects cannot be exchanged for others. */
+int gw_board_is_front_of_catch_up(const struct gw_board *b, const struct gw_manifest *m);
 /* The index of the policy whose next version is waiting for pieces of this object, or SIZE_MAX. */
 size_t gw_board_policy_advanced_by(const struct gw_board *b, const struct gw_digest *id);
 /* The first object on the path to that policy's newest version, even if it is incomplete; or NULL. */

@@ -44,6 +44,13 @@ int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id)
 	return e && e->use.is_own;
 }
 
+int gw_board_is_front_of_catch_up(const struct gw_board *b, const struct gw_manifest *m)
+{
+	const struct policy *p = gw_board_policy_by_name(b, m->policy);
+
+	return p && p->fetched != GW_VERSION_NONE && gw_digest_equal(&p->front, &m->id) && !b->disk.stream.count;
+}
+
 size_t gw_board_policy_advanced_by(const struct gw_board *b, const struct gw_digest *id)
 {
 	const struct entry *e = gw_board_entry(b, id);

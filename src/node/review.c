@@ -21,19 +21,6 @@ static uint64_t duties_for(const struct gw_node *n, const struct gw_board_policy
 	       (n->rebuilds && !gw_swarm_has_publisher(n->swarm, p->policy) ? GW_KEEP_BY_REBUILDING : 0);
 }
 
-/* Whether a host that already has some version of the policy is waiting for that object. */
-static int holds_up_catching_up(const struct gw_node *n, const struct gw_digest *object)
-{
-	struct gw_board_policy p;
-
-	for (size_t i = 0; i < gw_board_policy_count(n->board); i++) {
-		gw_board_policy(n->board, i, 0, &p);
-		if (p.fetched != GW_VERSION_NONE && gw_digest_equal(p.front, object))
-			return 1;
-	}
-	return 0;
-}
-
 /* Two kinds of object are given up within seconds. Nobody has to keep those of an earlier run, so a publisher that disowns
  * one is believed. And a shortcut may have gone down with its publisher, while other hosts have the patches that it spans. */
 static int report_unavailable(struct gw_node *n, uint64_t now_ns)
@@ -56,7 +43,7 @@ static int report_unavailable(struct gw_node *n, uint64_t now_ns)
 				 !gw_progress_disk(n);
 		is_of_earlier_run = head && memcmp(head->run, stored.manifest->run, sizeof head->run) != 0;
 		is_gone = (is_of_earlier_run && o.is_disowned) ||
-			  (o.is_orphaned_shortcut && holds_up_catching_up(n, &nowhere.object));
+			  (o.is_orphaned_shortcut && gw_board_is_front_of_catch_up(n->board, stored.manifest));
 		if (is_of_earlier_run || is_gone)
 			n->keep_ns = gw_min_u64(n->keep_ns, now_ns + GONE_NS / 2);
 		any_gone |= is_gone;

@@ -432,7 +432,7 @@ int gw_swarm_is_among_replicas(const struct gw_swarm *s, uint64_t least_score,
 			       const uint8_t run[GW_RUN_BYTES], uint64_t policy_filter, const struct peer *p);
 
 /* --- aside.c: who has no part --- */
-/* Whether it is a later anchor or a cumulative patch. Followers that are up to date fetch neither. */
+/* Whether it is a cumulative patch, or an anchor other than its run's first. Followers that are up to date fetch neither. */
 int gw_swarm_is_shortcut(const struct gw_manifest *m);
 /* Sets o->custodian_score. Call this when the region's members have changed. */
 void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o);

@@ -336,33 +336,39 @@ static int may_publish(const struct gw_swarm *s, const struct peer *p, const cha
 	return p->publishes && (follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(follows, gw_follows_filter(policy)));
 }
 
-static int is_disowned(const struct gw_swarm *s, const struct object *o)
+static int is_exhausted(const struct object *o)
 {
-	int by_publisher = 0;
-
-	for (size_t i = 0; i < o->holder_count; i++) {
-		const struct holder *h = o->holders[i];
-
-		if (h->whole || h->count > o->have)
+	for (size_t i = 0; i < o->holder_count; i++)
+		if (o->holders[i]->whole || o->holders[i]->count > o->have)
 			return 0;
-		by_publisher |= h->answered && h->unknown && may_publish(s, h->peer, o->m.policy);
-	}
-	return by_publisher;
+	return 1;
 }
 
+static int has_denied(const struct holder *h)
+{
+	return h && h->answered && h->unknown;
+}
+
+static int is_disowned(const struct gw_swarm *s, const struct object *o)
+{
+	for (size_t i = 0; i < o->holder_count; i++)
+		if (has_denied(o->holders[i]) && may_publish(s, o->holders[i]->peer, o->m.policy))
+			return is_exhausted(o);
+	return 0;
+}
+
+/* With half of it here, waiting for the publisher is better than beginning with something else. */
 static int is_orphaned_shortcut(const struct gw_swarm *s, const struct object *o)
 {
 	const struct gw_map_entry *e;
 
-	if (!gw_swarm_object_fetching(o) || o->have || !gw_swarm_is_shortcut(&o->m))
+	if (!gw_swarm_object_fetching(o) || !gw_swarm_is_shortcut(&o->m) || 2 * o->have >= o->n || o->flights ||
+	    !is_exhausted(o))
 		return 0;
-	for (size_t i = 0; i < o->holder_count; i++)
-		if (o->holders[i]->count)
-			return 0;
 	for (size_t at = 0; (e = gw_map_next(&s->peers, &at));) {
 		const struct peer *p = e->value;
 
-		if (!p->suspect && may_publish(s, p, o->m.policy))
+		if (!p->suspect && may_publish(s, p, o->m.policy) && !has_denied(gw_swarm_holder_get(o, p)))
 			return 0;
 	}
 	return 1;

@@ -202,7 +202,8 @@ struct gw_swarm_object {
 	int whole, wanted;
 	int is_open;	 /* The store has opened it. Until then nobody is asked for it. */
 	int is_disowned; /* Its publisher has said that it lacks it, and no host has more pieces than this one. */
-	/* It is a later anchor or a cumulative patch, no host is known to have a piece of it, and no publisher responds. */
+	/* It is a cumulative patch, or an anchor other than its run's first. Most of it is missing, no host is known to have
+	 * more of it, and no publisher that may have it responds. */
 	int is_orphaned_shortcut;
 };
 /* GW_ENOENT where the object is not known. */

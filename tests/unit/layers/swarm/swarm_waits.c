@@ -197,6 +197,37 @@ START_TEST(several_sources_add_up)
 }
 END_TEST
 
+/* The trainer never answers, and host 2 has only the first pieces. */
+START_TEST(a_shortcut_is_orphaned_when_its_publisher_is_gone)
+{
+	static const struct {
+		uint64_t spans, pieces_left;
+		int is_orphaned;
+	} cases[] = {{2, 0, 1}, {2, 10, 1}, {2, 50, 0}, {1, 0, 0}};
+
+	net_init(&net, 1);
+	for (int i = 0; i < 3; i++)
+		net_add(&net, i > 0);
+	net.hosts[0].roles = GW_ROLE_SEED;
+	net.hosts[0].puppet = does_nothing;
+	net_meet(&net);
+	net_object(&net, 0, 100, 0, 64 * KIB);
+	net.objects[0].m.kind = GW_KIND_TRANSITION;
+	net.objects[0].m.to = cases[_i].spans;
+	net_give(&net, 2, 0, (uint32_t)cases[_i].pieces_left);
+	net_want(&net, 1, 0, 1);
+	net_want(&net, 2, 0, 1);
+	net_run(&net, -1, net.now + 2 * NET_S);
+	ck_assert_uint_eq(net_count(&net, 1, 0).have, cases[_i].pieces_left);
+	ck_assert(!net_count(&net, 1, 0).is_orphaned_shortcut);
+	net_suspect(&net, 0);
+	ck_assert_int_eq(net_count(&net, 1, 0).is_orphaned_shortcut, cases[_i].is_orphaned);
+	net_down(&net, 0);
+	ck_assert_int_eq(net_count(&net, 1, 0).is_orphaned_shortcut, cases[_i].is_orphaned);
+	net_free(&net);
+}
+END_TEST
+
 TCase *swarm_waits_case(void)
 {
 	TCase *t = tcase_create("waits");
@@ -209,6 +240,7 @@ TCase *swarm_waits_case(void)
 	tcase_add_test(t, the_least_expected_queue_comes_first);
 	tcase_add_test(t, the_rarest_piece_comes_first);
 	tcase_add_test(t, several_sources_add_up);
+	tcase_add_loop_test(t, a_shortcut_is_orphaned_when_its_publisher_is_gone, 0, 4);
 	tcase_set_timeout(t, 60);
 	return t;
 }
