@@ -21,8 +21,9 @@ static uint64_t duties_for(const struct gw_node *n, const struct gw_board_policy
 	       (n->rebuilds && !gw_swarm_has_publisher(n->swarm, p->policy) ? GW_KEEP_BY_REBUILDING : 0);
 }
 
-/* Two kinds of object are given up within seconds. Nobody has to keep those of an earlier run, so a publisher that disowns
- * one is believed. And a shortcut may have gone down with its publisher, while other hosts have the patches that it spans. */
+/* Two kinds of object are given up within seconds. Nobody has to keep those of an earlier run, so a publisher that
+ * disowns one is believed. And a shortcut may have gone down with its publisher, while other hosts have the patches
+ * that it spans. */
 static int report_unavailable(struct gw_node *n, uint64_t now_ns)
 {
 	const int stays_gone = gw_stall_observe(&n->gone, n->gone.has_work, 0, now_ns) >= GONE_NS;
