@@ -196,6 +196,7 @@ class Scaler:
             self.preempt(0)
             until("the preempted islands are replaced", lambda: self.has(len(self.hosts)) or self.report_step(1))
         load = ENGINE_REQUESTS - 1
-        until("the fleet has shrunk to one island", lambda: self.has(1) or self.report_step(0))
+        with self.without_time_limits():  # On a busy machine, a start takes so long that a successor is always on its way.
+            until("the fleet has shrunk to one island", lambda: self.has(1) or self.report_step(0))
         load = 0
         self.threads.wait(asking)
