@@ -126,7 +126,11 @@ class Judge:
         island = self.evidence.islands[host]
         if "exact" in request.accept:
             return any(island in hold.islands for hold in self.binding_holds(request))
-        return not any(self.evidence.may_be_held(island, s.run, s.version, began, ended) for s in self.sightings(host, began, ended))
+        sightings = self.sightings(host, began, ended)
+        # An island that has to go back is withdrawn while its gate still shows the later version.
+        awaited = [hold.version for hold in self.evidence.holds if began <= hold.reached]
+        versions = {(s.run, version) for s in sightings for version in (s.version, *awaited) if version <= s.version}
+        return not any(self.evidence.may_be_held(island, run, version, began, ended) for run, version in versions)
 
     def has_adapter(self, host, began, ended):
         """Its gate has served the newest adapter directly, both before and after that time."""
